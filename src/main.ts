@@ -8,7 +8,12 @@ import { dispatch } from "./cli/dispatch.ts";
 import { failureResult, type InterruptibleJob, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
-import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
+import {
+  extendStartTimeout,
+  lacksJit,
+  notifyReady,
+  takeSystemdNotifierFromEnv,
+} from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { selfCommand } from "./base/process/self-command.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
@@ -19,7 +24,7 @@ import { hasOption } from "./cli/has-option.ts";
  * loop if the damage recurs.
  */
 const RESTART_PAUSE_MS = 500;
-const UNSAFE_STOP_MESSAGE = "stopping because it is not safe to continue";
+const UNSAFE_TO_CONTINUE_MESSAGE = "stopping because it is not safe to continue";
 const NO_JIT_WARNING =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
@@ -56,7 +61,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
   exitOnUncaughtErrors((error) => logFatal(log, "stopping because of a bug", error));
   const socketName = process.env["NOTIFY_SOCKET"];
-  const notifySocket = takeNotifySocket();
+  const notifySocket = takeSystemdNotifierFromEnv();
   if (lacksJit()) log.warn(NO_JIT_WARNING);
   const signal = abortOnTerminationSignal();
   let running;
@@ -84,7 +89,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
     await Promise.race([running.stopped, untilAborted(signal)]);
   } catch (error) {
     if (error instanceof NeedsRebuildError) await restartProcess(log, error, signal);
-    logFatal(log, UNSAFE_STOP_MESSAGE, error);
+    logFatal(log, UNSAFE_TO_CONTINUE_MESSAGE, error);
     return 1;
   }
   await running.stop();
@@ -96,7 +101,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
  * not restart.
  */
 async function restartProcess(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
-  log.error(error.restartLogMessage, { why: error.message });
+  log.error(error.messageToLogBeforeRestart, { why: error.message });
   await Bun.sleep(RESTART_PAUSE_MS);
   if (signal.aborted) return;
   process.execve?.(
@@ -112,7 +117,7 @@ async function restartProcess(log: Logger, error: NeedsRebuildError, signal: Abo
  */
 function logFatal(log: Logger, message: string, error: unknown): void {
   if (!isCorruptionError(error)) return log.error(message, { error });
-  log.error(UNSAFE_STOP_MESSAGE, { error: { code: error.code, message: error.message } });
+  log.error(UNSAFE_TO_CONTINUE_MESSAGE, { error: { code: error.code, message: error.message } });
 }
 
 /**

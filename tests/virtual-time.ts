@@ -1,5 +1,5 @@
 import { setImmediate } from "node:timers/promises";
-import { defined } from "../src/base/assert.ts";
+import { requireDefined } from "../src/base/assert.ts";
 import { describeError } from "../src/base/errors.ts";
 import type { Logger } from "../src/base/observability/logger.ts";
 import { SimProcess } from "../src/sim/world/process.ts";
@@ -33,7 +33,7 @@ export class VirtualTime {
     const late = new Promise<string>((resolve) => this.clock.setTimer(maxMs, () => resolve("pending")));
     const outcome = Promise.race([promise.catch(describeError), late]);
     for (await setImmediate(); Bun.peek.status(outcome) === "pending"; await setImmediate())
-      defined(this.timeline.advanceToNextAction(), "the deadline has a timer")();
+      requireDefined(this.timeline.advanceToNextAction(), "the deadline has a timer")();
     return outcome;
   }
 

@@ -7,19 +7,19 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import type { Recipient } from "../net/wire/wire.ts";
 import type { ServiceName } from "../net/wire/definition.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { callMemberAsClient } from "./call-as-client.ts";
+import { callMemberOnBehalfOfClient } from "./call-as-client.ts";
 
 /** The timeout for each member's reply. A member that exceeds it is listed with an error. */
 const MEMBER_REPLY_TIMEOUT_MS = 1500;
 
 export interface AskMembersRequest<Reply> {
   readonly currentCluster: CurrentCluster;
-  readonly call: CallContext;
+  readonly incomingCall: CallContext;
   readonly method: readonly [ServiceName, string];
   /** The request. If it has `to`, only that member is called. */
   readonly args: Recipient;
   /** The words that follow "its release is too old" in the error for a member that lacks the method. */
-  readonly tooOldErrorSuffix: string;
+  readonly releaseTooOldErrorSuffix: string;
   /**
    * The member that serves the call, which reads its own reply without an RPC. Null at a frontend. `read` may throw
    * RaftKvError.
@@ -43,7 +43,7 @@ export async function askMembers<Reply>(
   request: AskMembersRequest<Reply>,
   merge: (answers: readonly MemberAnswer<Reply>[]) => Reply,
 ): Promise<Reply> {
-  const { currentCluster, args, localMember, tooOldErrorSuffix } = request;
+  const { currentCluster, args, localMember, releaseTooOldErrorSuffix } = request;
   if (args.to !== undefined && localMember !== null) {
     const { serverId, clusterId } = localMember.identity;
     if (args.to === serverId && (args.clusterId === "" || args.clusterId === clusterId))
@@ -72,7 +72,7 @@ export async function askMembers<Reply>(
         reply: null,
         error: memberErrorText(
           error instanceof GrpcError ? error : raftKvErrorOrRethrow(error),
-          tooOldErrorSuffix,
+          releaseTooOldErrorSuffix,
         ),
       };
     }
@@ -81,12 +81,12 @@ export async function askMembers<Reply>(
 }
 
 async function askOneMember<Reply>(request: AskMembersRequest<Reply>, args: Recipient): Promise<Reply> {
-  const { currentCluster, call, method, timeoutMs: maxMs = MEMBER_REPLY_TIMEOUT_MS } = request;
-  const client = currentCluster.connection?.client(args.to ?? -1) ?? null;
+  const { currentCluster, incomingCall, method, timeoutMs: maxMs = MEMBER_REPLY_TIMEOUT_MS } = request;
+  const client = currentCluster.connection?.clientForMember(args.to ?? -1) ?? null;
   if (client === null) throw new RaftKvError("invalidArgument", `there is no member ${args.to}`);
-  const timeoutMs = Math.max(1, Math.min(maxMs, 0.8 * (call.remainingMs ?? Infinity)));
-  return (await callMemberAsClient(
-    { authenticator: currentCluster.authenticator, call, timeoutMs },
+  const timeoutMs = Math.max(1, Math.min(maxMs, 0.8 * (incomingCall.remainingMs ?? Infinity)));
+  return (await callMemberOnBehalfOfClient(
+    { authenticator: currentCluster.authenticator, call: incomingCall, timeoutMs },
     client,
     method,
     args,

@@ -1,5 +1,5 @@
 import type { Authenticator } from "../auth/identity.ts";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import type { RpcClient } from "../net/rpc-client.ts";
 import { services, type ServiceName } from "../net/wire/definition.ts";
@@ -9,7 +9,7 @@ import type { CallContext } from "./rpc-server.ts";
  * Calls a member with the credentials of the client that made `call`. Rejects with the member's GrpcError, so that its
  * status reaches that client.
  */
-export async function callMemberAsClient(
+export async function callMemberOnBehalfOfClient(
   {
     authenticator,
     call,
@@ -19,7 +19,7 @@ export async function callMemberAsClient(
   [service, method]: readonly [ServiceName, string],
   args: object,
 ): Promise<object> {
-  const { path, frameRequest, responseDeserialize } = defined(
+  const { path, frameRequest, responseDeserialize } = requireDefined(
     services[service][method],
     `no RPC ${service}.${method}`,
   );

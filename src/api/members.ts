@@ -11,11 +11,11 @@ import { formatAddress, parseUrl, urlOfAddress } from "../base/config/peers.ts";
 import type { ClusterInfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
-import type { Addresses } from "../net/member-addresses.ts";
-import { etcdMemberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
+import type { MemberAddressBook } from "../net/member-addresses.ts";
+import { etcdMemberIdOf, serverIdForEtcdMemberId } from "../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /** The attributes that a server chooses itself. */
@@ -33,10 +33,10 @@ interface PeerTlsSettings {
 }
 
 export class Members {
-  readonly clusterIds: Pick<ServerIdentity, "clusterId" | "longIds">;
+  readonly clusterIdentity: Pick<ServerIdentity, "clusterId" | "longIds">;
   readonly #node: Node;
   readonly #machine: Pick<StateReader, "clusterInfo">;
-  readonly #addresses: Addresses;
+  readonly #addresses: MemberAddressBook;
   readonly #peerTlsSettings: PeerTlsSettings;
   readonly #configuredAttributes: Partial<PublishedAttributes>;
   #membershipChangeQueue: Promise<unknown> = Promise.resolve();
@@ -48,13 +48,13 @@ export class Members {
   constructor(
     node: Node,
     machine: Pick<StateReader, "clusterInfo">,
-    addresses: Addresses,
+    addresses: MemberAddressBook,
     own: Partial<PublishedAttributes>,
-    cluster: Members["clusterIds"],
+    cluster: Members["clusterIdentity"],
     schemes: PeerTlsSettings = { urls: null, isTls: false },
   ) {
     this.#peerTlsSettings = schemes;
-    this.clusterIds = cluster;
+    this.clusterIdentity = cluster;
     this.#node = node;
     this.#machine = machine;
     this.#addresses = addresses;
@@ -70,7 +70,7 @@ export class Members {
     const describe = (member: Member) => ({
       ...member,
       address: this.#addresses.advertisedAddress(member),
-      ...this.#recordedAttributes(member),
+      ...this.#replicatedAttributesOf(member),
       ...(member.id === id ? this.#localAttributes(member) : {}),
     });
     return configuration.map(describe);
@@ -82,13 +82,13 @@ export class Members {
   }
 
   /** Converts a RaftKV server id to the 64-bit member id that etcd's API uses. */
-  memberIdOf(id: MemberId): bigint {
-    return etcdMemberIdOf(this.clusterIds, id);
+  toEtcdMemberId(id: MemberId): bigint {
+    return etcdMemberIdOf(this.clusterIdentity, id);
   }
 
   /** Converts an etcd member id to the server id of a current or former member. Returns null for an unknown id. */
-  serverIdOf(memberId: bigint): MemberId | null {
-    return serverIdOf(this.clusterIds, this.#usedIds(), memberId);
+  fromEtcdMemberId(memberId: bigint): MemberId | null {
+    return serverIdForEtcdMemberId(this.clusterIdentity, this.#currentAndFormerIds(), memberId);
   }
 
   /** Returns all members with their peer URLs. */
@@ -104,7 +104,7 @@ export class Members {
    * Returns the members whose peer URLs are not in the replicated state. Their scheme (http or https) comes only from
    * this server's flags, which a restart may change.
    */
-  listWithoutRecordedUrls(): readonly (Member & MemberAttributes)[] {
+  membersLackingRecordedPeerUrls(): readonly (Member & MemberAttributes)[] {
     const { members } = this.#machine.clusterInfo;
     return this.#peerTlsSettings.urls === null
       ? []
@@ -124,7 +124,7 @@ export class Members {
    * recorded.
    */
   unusedId(): MemberId {
-    return Math.max(...this.#usedIds()) + 1;
+    return Math.max(...this.#currentAndFormerIds()) + 1;
   }
 
   /** Runs membership changes one at a time. Otherwise, two concurrently added members could get the same id. */
@@ -135,7 +135,7 @@ export class Members {
   }
 
   /**
-   * Returns the name and client URLs that this member must send to the leader's `publish`. Returns null once they are
+   * Returns the name and client URLs that this member must send to the leader's `publishAttributesOrPromote`. Returns null once they are
    * recorded and the member is not waiting for promotion.
    */
   attributesToPublish(self: Member): PublishedAttributes | null {
@@ -147,11 +147,11 @@ export class Members {
    * Records a member's name and client URLs. If they are already recorded, promotes the member if it is waiting to
    * become a voter. Runs at the leader; the member repeats the call until it sees the result.
    */
-  async publish(id: MemberId, description: PublishedAttributes): Promise<void> {
-    const member = memberOf(this.#node.status().configuration, id);
+  async publishAttributesOrPromote(id: MemberId, description: PublishedAttributes): Promise<void> {
+    const member = findMemberById(this.#node.status().configuration, id);
     if (member === null) return;
     if (!this.#matchesRecordedAttributes(member, description)) {
-      const peerUrls = this.listWithoutRecordedUrls().find((each) => each.id === id)?.peerUrls;
+      const peerUrls = this.membersLackingRecordedPeerUrls().find((each) => each.id === id)?.peerUrls;
       const attributes = peerUrls === undefined ? description : { ...description, peerUrls };
       const change: ClusterInfoChange = { kind: "member", id, attributes };
       await this.#node.execute({ kind: "clusterInfo", change, request: null, routed: null });
@@ -160,14 +160,14 @@ export class Members {
     }
   }
 
-  #usedIds(): readonly MemberId[] {
+  #currentAndFormerIds(): readonly MemberId[] {
     return [
       ...this.#node.status().configuration.map(({ id }) => id),
       ...this.#machine.clusterInfo.members.keys(),
     ];
   }
 
-  #recordedAttributes(member: Member): MemberAttributes {
+  #replicatedAttributesOf(member: Member): MemberAttributes {
     const {
       peerUrls = [],
       isLearner = true,
@@ -187,12 +187,12 @@ export class Members {
   }
 
   #matchesRecordedAttributes(member: Member, { name, clientUrls }: PublishedAttributes): boolean {
-    const recorded = this.#recordedAttributes(member);
+    const recorded = this.#replicatedAttributesOf(member);
     return recorded.name === name && recorded.clientUrls.join() === clientUrls.join();
   }
 
   #awaitsPromotion(member: Member): boolean {
-    return !member.voter && !this.#recordedAttributes(member).isLearner;
+    return !member.voter && !this.#replicatedAttributesOf(member).isLearner;
   }
 
   #localAttributes(self: Member): PublishedAttributes {

@@ -1,4 +1,4 @@
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { OS_NETWORK } from "../net/dialing/os-network.ts";
 import { resolveAndListen } from "../net/dialing/own-hosts.ts";
@@ -8,15 +8,15 @@ import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import type { RateGate } from "./limits/rate-gate.ts";
 import { recordListenStart } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
 import type { AuthGuard } from "../auth/guard.ts";
-import type { CallOrigin } from "../auth/identity.ts";
+import type { IdentifiableCall } from "../auth/identity.ts";
 import { METHODS, methodPathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_CONFIGURABLE_REQUEST_BYTES } from "../net/wire/arguments.ts";
-import type { Outgoing, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
+import type { MessageToSend, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
 import type { CallRecord } from "../net/grpc/server/call-record.ts";
 import type { MethodDeclaration } from "../net/declaration.ts";
 import {
@@ -24,11 +24,11 @@ import {
   type ServedMethod,
   isUrgentPeerMethod,
   serveUnary,
-  type CallPipeline,
+  type CallPipelineDependencies,
 } from "./calls/pipeline.ts";
 
 /** What a handler knows about its call besides the request. */
-export interface CallContext extends CallOrigin {
+export interface CallContext extends IdentifiableCall {
   /** The milliseconds until the call's deadline, or null if it has no deadline. */
   readonly remainingMs: number | null;
   readonly record: CallRecord;
@@ -44,11 +44,11 @@ export type Handlers<S extends ServiceName> = {
     infer Request,
     infer Response
   >
-    ? (request: Request, context: CallContext) => Promise<Outgoing<Response>>
+    ? (request: Request, context: CallContext) => Promise<MessageToSend<Response>>
     : never;
 };
 
-const URGENT_PATHS = methodPathsWhere(isUrgentPeerMethod);
+const URGENT_PEER_METHOD_PATHS = methodPathsWhere(isUrgentPeerMethod);
 
 const NATIVE_PATHS = methodPathsWhere(({ isNative }) => isNative);
 const HEALTH_CHECK_PATHS = methodPathsWhere(
@@ -77,7 +77,7 @@ const CLOSE_GRACE_MS = 500;
 const DRAIN_TIMEOUT_MS = 1500;
 
 /** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
-const GRACE_AFTER_DRAIN_MS = 100;
+const SHUTDOWN_GRACE_AFTER_DRAIN_MS = 100;
 
 export type GrpcListener = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
 export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcListener;
@@ -100,16 +100,16 @@ export interface RpcServerOptions {
   readonly onRefused?: (client: string, reason: string) => void;
   /** Called when the server closes a connection because its client misbehaved or holds too much memory. */
   readonly onDropped?: (client: string, reason: string) => void;
-  readonly guard?: Pick<AuthGuard, "check"> | null;
+  readonly guard?: Pick<AuthGuard, "authorizeUnlessDeferred"> | null;
   /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
   /** The queue that spreads client calls over event loop turns. By default the server creates its own. */
-  readonly queue?: TurnQueue;
+  readonly queue?: FairScheduler;
   /** The size limit of a request to etcd's API. */
   readonly maxRequestBytes?: number;
   /** Applies rate limits to calls. */
   readonly gate?: RateGate | null;
-  readonly access?: CallPipeline["access"];
+  readonly access?: CallPipelineDependencies["access"];
   /** Whether this is a client port, which does not serve the methods that only members call. */
   readonly isForClients?: boolean;
   /** Called when a call begins. Returns a callback for its final status. */
@@ -119,8 +119,8 @@ export interface RpcServerOptions {
 /** Serves RPCs of raft.proto on a set of addresses, and other HTTP requests on the same port. */
 export class RpcServer {
   readonly #methods = new Map<string, Method>();
-  readonly queue: TurnQueue;
-  readonly #pipeline: CallPipeline;
+  readonly queue: FairScheduler;
+  readonly #pipeline: CallPipelineDependencies;
   readonly #isClientPort: boolean;
   readonly #server: GrpcListener;
   readonly #rateGate: RateGate | null;
@@ -142,7 +142,7 @@ export class RpcServer {
     tls = null,
     observe,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
-    queue = new TurnQueue(),
+    queue = new FairScheduler(),
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#rateGate = gate;
@@ -151,11 +151,11 @@ export class RpcServer {
     this.#server = transport({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),
-      ...(guard === null ? {} : { authorize: (call, path) => guard.check(call, path) }),
+      ...(guard === null ? {} : { authorize: (call, path) => guard.authorizeUnlessDeferred(call, path) }),
       ...(observe === undefined ? {} : { observe }),
       ...(onDropped === undefined ? {} : { onDropped }),
       turns: this.queue,
-      isUrgent: (path) => URGENT_PATHS.has(path),
+      isUrgent: (path) => URGENT_PEER_METHOD_PATHS.has(path),
       classifyCaller: callerClassForPath,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
@@ -174,14 +174,14 @@ export class RpcServer {
   addService<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
     const declared: Readonly<Record<string, MethodDeclaration>> = RPC[name];
     for (const [method, handler] of Object.entries(handlers)) {
-      const rpc = defined(declared[method], `no RPC ${name}.${method}`);
+      const rpc = requireDefined(declared[method], `no RPC ${name}.${method}`);
       this.addMethods([serveUnary(this.#pipeline, rpc, handler as Handler<unknown>)]);
     }
   }
 
   addMethods(methods: Iterable<ServedMethod>): void {
     for (const [path, method] of methods) {
-      const rpc = defined(METHODS.get(path), `net/methods.ts has no row for ${path}`);
+      const rpc = requireDefined(METHODS.get(path), `net/methods.ts has no row for ${path}`);
       if (this.#isClientPort && rpc.peer !== undefined) continue;
       this.#methods.set(path, this.#rateGate?.wrap(path, method, this.queue) ?? method);
     }
@@ -209,7 +209,7 @@ export class RpcServer {
    * served until `close`.
    */
   drain(): Promise<void> {
-    this.#closeGraceMs = GRACE_AFTER_DRAIN_MS;
+    this.#closeGraceMs = SHUTDOWN_GRACE_AFTER_DRAIN_MS;
     return this.#server.drain(CLOSE_GRACE_MS, DRAIN_TIMEOUT_MS);
   }
 

@@ -38,7 +38,7 @@ import { parseClusterSecret } from "./secret-text.ts";
 export const MIN_SECRET_LENGTH = 32;
 
 /** When this process began to listen on each port, by `Date.now()` and by `performance.now()`. */
-const listenStartByPort = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
+const listeningSinceByPort = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
 
 /** Returns the default path of the secret file. */
 export function clusterSecretPath(stateDirectory: string): string {
@@ -108,10 +108,12 @@ export function copyClusterSecret(source: string, file: string): void {
  * as replays.
  */
 export function recordListenStart(port: number): void {
-  listenStartByPort.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
+  listeningSinceByPort.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
-export type SecretProofs = Pick<ClusterSecret, "proofFor" | "verifyProof"> & { readonly isGiven?: boolean };
+export type SecretProverAndVerifier = Pick<ClusterSecret, "proofFor" | "verifyProof"> & {
+  readonly isGiven?: boolean;
+};
 
 interface ConfiguredSecret {
   readonly text: string;
@@ -163,7 +165,7 @@ export class ClusterSecret {
   verifyProof(proof: string, ipAddress: string, port: number): boolean {
     const key = this.#readSecret();
     const [time = ""] = proof.split(".", 1);
-    const since = listenStartByPort.get(port);
+    const since = listeningSinceByPort.get(port);
     if (key === null || since === undefined) return false;
     // A proof must not be older than the time at which this port began to listen. The wall clock may have been adjusted
     // since then, so also compute that time from the current clock, and use the earlier of the two values.

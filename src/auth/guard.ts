@@ -1,4 +1,4 @@
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
@@ -6,7 +6,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import {
   cachedIdentityOf,
   isUntrustedClient,
-  type CallOrigin,
+  type IdentifiableCall,
   type CallerIdentity,
   type Authenticator,
 } from "./identity.ts";
@@ -29,7 +29,7 @@ export const NO_USERS: UserAuthView = {
   userForToken: () => "",
 };
 
-export interface GuardOptions {
+export interface AuthGuardOptions {
   /** Whether this process accepts only TLS connections from clients. */
   readonly isEncrypted: boolean;
   /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
@@ -60,38 +60,38 @@ const DENIAL_HINTS: Readonly<Record<PrivilegeLevel, string>> = {
 /** Checks that a caller may call a method (call-rights.ts), before its handler runs. */
 export class AuthGuard {
   readonly authenticator: Authenticator;
-  readonly #options: GuardOptions;
+  readonly #options: AuthGuardOptions;
 
-  constructor(options: GuardOptions) {
+  constructor(options: AuthGuardOptions) {
     this.authenticator = options.authenticator;
     this.#options = options;
   }
 
   /** Called before a method begins. Throws GrpcError if the caller may not call `path`. */
-  check(call: CallOrigin, path: string): void {
+  authorizeUnlessDeferred(call: IdentifiableCall, path: string): void {
     if (this.#options.checkedLater?.has(path) !== true) this.authorize(call, path);
   }
 
   /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
-  #isUnrestricted(call: CallOrigin): boolean {
+  #mayCallEveryMethod(call: IdentifiableCall): boolean {
     // A frontend may be exposed to a network even if this server is not, so calls that the frontend marks as untrusted
     // stay restricted.
     return !this.#options.isEncrypted && !this.#options.getAuthState().isEnabled && !isUntrustedClient(call);
   }
 
   /** Returns the caller's identity, which stays anonymous if `path` needs none. Throws GrpcError if the call is not allowed. */
-  authorize(call: CallOrigin, path = call.header(":path") ?? ""): CallerIdentity {
+  authorize(call: IdentifiableCall, path = call.header(":path") ?? ""): CallerIdentity {
     try {
-      return this.#identify(call, path);
+      return this.#identifyAndAuthorize(call, path);
     } catch (error) {
       throw error instanceof GrpcError ? this.reportRefusal(call, error) : error;
     }
   }
 
   /** Returns whether the caller may call `path`. Unlike `authorize`, this does not call `onRefused`. */
-  allows(call: CallOrigin, path: string): boolean {
+  mayCallMethod(call: IdentifiableCall, path: string): boolean {
     try {
-      this.#identify(call, path);
+      this.#identifyAndAuthorize(call, path);
       return true;
     } catch (error) {
       if (error instanceof GrpcError) return false;
@@ -100,14 +100,14 @@ export class AuthGuard {
   }
 
   /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
-  identityOf(call: CallOrigin): CallerIdentity {
+  identityOf(call: IdentifiableCall): CallerIdentity {
     if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
-    if (cachedIdentityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
+    if (cachedIdentityOf(call).kind === "anonymous") this.mayCallMethod(call, call.header(":path") ?? "");
     return cachedIdentityOf(call);
   }
 
   /** Calls `onRefused` for a call that was denied, or that was ended because a permission was revoked. Returns `error`. */
-  reportRefusal(call: CallOrigin, error: GrpcError): GrpcError {
+  reportRefusal(call: IdentifiableCall, error: GrpcError): GrpcError {
     const identity = cachedIdentityOf(call);
     const who = identity.kind === "user" ? ` by the user ${decodeUtf8OrNull(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
@@ -115,14 +115,14 @@ export class AuthGuard {
     return error;
   }
 
-  #identify(call: CallOrigin, path: string): CallerIdentity {
+  #identifyAndAuthorize(call: IdentifiableCall, path: string): CallerIdentity {
     const { isEncrypted, arePeersProven = false } = this.#options;
     const authority = this.#options.getAuthState();
     const { isEnabled } = authority;
-    if (this.#isUnrestricted(call)) return cachedIdentityOf(call);
+    if (this.#mayCallEveryMethod(call)) return cachedIdentityOf(call);
     const { authenticated, otherwise } =
       REQUIRED_PRIVILEGES[
-        defined(PRIVILEGE_CLASS_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)
+        requireDefined(PRIVILEGE_CLASS_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)
       ];
     const needed = isEnabled ? authenticated : otherwise;
     if (!isEnabled && authenticated !== "anybody" && isUntrustedClient(call)) {
@@ -145,23 +145,25 @@ export class AuthGuard {
  * Returns a guard for a client port, which never grants peer privileges on the basis of a certificate. Client
  * certificates often allow server usage too, and would otherwise be mistaken for peer certificates.
  */
-export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "check"> {
+export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "authorizeUnlessDeferred"> {
   return {
-    check(call, path) {
+    authorizeUnlessDeferred(call, path) {
       guard.authenticator.treatAsClient(call.connection);
-      guard.check(call, path);
+      guard.authorizeUnlessDeferred(call, path);
     },
   };
 }
 
 /** Returns a guard that accepts only in-process calls from the JSON gateway. */
-export function jsonGatewayOnlyGuard(guard: Pick<AuthGuard, "check">): Pick<AuthGuard, "check"> {
+export function guardAllowingOnlyJsonGateway(
+  guard: Pick<AuthGuard, "authorizeUnlessDeferred">,
+): Pick<AuthGuard, "authorizeUnlessDeferred"> {
   return {
-    check(call, path) {
+    authorizeUnlessDeferred(call, path) {
       if (call.connection instanceof TcpSocket) {
         throw new GrpcError(STATUS.unimplemented, "this port serves no gRPC: see --listen-client-urls");
       }
-      guard.check(call, path);
+      guard.authorizeUnlessDeferred(call, path);
     },
   };
 }

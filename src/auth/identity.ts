@@ -14,14 +14,14 @@
  */
 import type { X509Certificate } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
-import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
+import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../net/dialer.ts";
 import { NO_METADATA, type Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { methodPathsWhere, RPC } from "../net/methods.ts";
-import type { Credentials } from "../net/credentials.ts";
-import { ClusterSecret, type SecretProofs } from "./cluster-secret.ts";
+import type { CallCredentialsProvider } from "../net/credentials.ts";
+import { ClusterSecret, type SecretProverAndVerifier } from "./cluster-secret.ts";
 
 /** The authenticated identity of a caller. */
 export type CallerIdentity =
@@ -32,7 +32,7 @@ export type CallerIdentity =
   | { readonly kind: "server" };
 
 /** The parts of a call that identify its caller. */
-export type CallOrigin = Pick<ServerCall, "header" | "connection"> &
+export type IdentifiableCall = Pick<ServerCall, "header" | "connection"> &
   IdentityCache & { readonly record?: object };
 
 interface IdentityCache {
@@ -43,24 +43,24 @@ interface IdentityCache {
 const IDENTITY_CACHE_KEY: unique symbol = Symbol("identity");
 
 const ANONYMOUS: CallerIdentity = { kind: "anonymous" };
-const SERVER_IDENTITY: CallerIdentity = { kind: "server" };
+const SERVER_CALLER_IDENTITY: CallerIdentity = { kind: "server" };
 
 const ACT_AS_HEADER = "raftkv-as";
-const SECRET_PROOF_HEADER = "raftkv-proof";
+const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
 const CLIENT_ADDRESS_HEADER = "raftkv-from";
-const CLIENT_PORT_HEADER = "raftkv-port";
+const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
 /**
  * Methods that are forwarded with the client's address, for login rate limits, authors of revisions and events, and
  * load accounting.
  */
-const PATHS_WITH_CLIENT_ADDRESS = methodPathsWhere(
+const PATHS_FORWARDING_CLIENT_ADDRESS = methodPathsWhere(
   ({ rights }, path) =>
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
 );
 const ACT_AS_UNTRUSTED_CLIENT = "stranger";
 const ACT_AS_USER_PREFIX = "user ";
 
-export function isUntrustedClient(call: CallOrigin): boolean {
+export function isUntrustedClient(call: IdentifiableCall): boolean {
   return call.header(ACT_AS_HEADER) === ACT_AS_UNTRUSTED_CLIENT;
 }
 
@@ -70,20 +70,20 @@ const SERVER_AUTH_EKU_OID = "1.3.6.1.5.5.7.3.1";
 /** The verified credentials and the address of a connection's client. */
 interface ConnectionCredentials {
   /** Whether the connection is treated as coming from a cluster process. */
-  isServer: boolean;
+  isFromServer: boolean;
   /** Whether the client has a server certificate that this port treats as a user certificate. */
   hasServerCertificate?: boolean;
   /** The common name of the client certificate, or null if there is none. */
   readonly user: ByteString | null;
   /** Caches the last valid proof of the cluster secret, because checking one takes 8 µs. */
-  verifiedSecretProof: string | null;
+  verifiedClusterSecretProof: string | null;
   /** The client's IP address. */
-  readonly address: string;
-  readonly port: number;
+  readonly remoteAddress: string;
+  readonly remotePort: number;
 }
 
 /** Returns the caller's cached identity. The caller is anonymous until `Authenticator.identify` has run for this call. */
-export function cachedIdentityOf(call: CallOrigin): CallerIdentity {
+export function cachedIdentityOf(call: IdentifiableCall): CallerIdentity {
   return identityCacheOf(call)[IDENTITY_CACHE_KEY] ?? ANONYMOUS;
 }
 
@@ -91,12 +91,12 @@ export function cachedIdentityOf(call: CallOrigin): CallerIdentity {
  * Returns the object on which the caller's identity is cached. `call.record` is preferred, because all copies of a call
  * share the same record.
  */
-function identityCacheOf(call: CallOrigin): IdentityCache {
+function identityCacheOf(call: IdentifiableCall): IdentityCache {
   return call.record ?? call;
 }
 
 /** Returns the call's auth token from the `token` or `authorization` header, or null if there is none. */
-export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
+export function tokenOf(call: Pick<IdentifiableCall, "header">): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
 }
 
@@ -117,7 +117,7 @@ export class Authenticator {
   readonly dialer: Dialer;
   /** The dialer for calls that this process makes on its own behalf, with server privileges. */
   readonly privilegedDialer: Dialer;
-  readonly secretProofs: SecretProofs;
+  readonly clusterSecretProofs: SecretProverAndVerifier;
   readonly #ownCertificate: X509Certificate | null;
   /** The metadata attached to forwarded calls of unauthenticated clients. */
   readonly #anonymousMetadata: Metadata;
@@ -125,13 +125,13 @@ export class Authenticator {
 
   constructor(
     { dialer, secretPath, distrustsClients = false, ownCertificate = null }: AuthenticatorOptions,
-    secret: SecretProofs = new ClusterSecret(secretPath),
+    secret: SecretProverAndVerifier = new ClusterSecret(secretPath),
   ) {
     this.dialer = dialer;
     this.privilegedDialer = dialer.withCredentials((address) =>
       this.#identityClaimHeaders(address, "server"),
     );
-    this.secretProofs = secret;
+    this.clusterSecretProofs = secret;
     this.#ownCertificate = ownCertificate;
     this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? ACT_AS_UNTRUSTED_CLIENT : "anonymous"]];
   }
@@ -140,7 +140,7 @@ export class Authenticator {
    * Authenticates the caller. `userOf` resolves a token or throws GrpcError; if it is null, tokens are ignored. Throws
    * GrpcError if the caller claims to be a cluster process and cannot prove it.
    */
-  identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): CallerIdentity {
+  identify(call: IdentifiableCall, userOf: ((token: string) => ByteString) | null): CallerIdentity {
     const named = this.#claimedIdentity(call);
     if (named === null) {
       const what = "it has neither a certificate for servers nor the secret of the cluster";
@@ -154,50 +154,54 @@ export class Authenticator {
   }
 
   /** Returns whether the call proves that it comes from a process of the cluster. */
-  isFromServer(call: CallOrigin): boolean {
+  isFromServer(call: IdentifiableCall): boolean {
     return this.#claimedIdentity(call)?.kind === "server";
   }
 
   /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
-  forwardingCredentialsOf(call: CallOrigin): Credentials {
-    const credentials = this.#identityCredentials(call);
-    if (!PATHS_WITH_CLIENT_ADDRESS.has(call.header(":path") ?? "")) return credentials;
+  forwardingCredentialsOf(call: IdentifiableCall): CallCredentialsProvider {
+    const credentials = this.#credentialsToActAsCaller(call);
+    if (!PATHS_FORWARDING_CLIENT_ADDRESS.has(call.header(":path") ?? "")) return credentials;
     const from = this.clientAddressOf(call);
-    const port = String(this.clientPortOf(call));
+    const port = String(this.clientSourcePortOf(call));
     return (address) => {
       const named = credentials(address);
-      const proof = named.some(([name]) => name === SECRET_PROOF_HEADER)
+      const proof = named.some(([name]) => name === CLUSTER_SECRET_PROOF_HEADER)
         ? NO_METADATA
-        : this.#secretProofHeaders(address);
-      return [...named, [CLIENT_ADDRESS_HEADER, from], [CLIENT_PORT_HEADER, port], ...proof];
+        : this.#clusterSecretProofHeaders(address);
+      return [...named, [CLIENT_ADDRESS_HEADER, from], [CLIENT_SOURCE_PORT_HEADER, port], ...proof];
     };
   }
 
-  /** Returns the client's IP address. For methods in `PATHS_WITH_CLIENT_ADDRESS`, this is the original client even behind a frontend. */
-  clientAddressOf(call: CallOrigin): string {
+  /** Returns the client's IP address. For methods in `PATHS_FORWARDING_CLIENT_ADDRESS`, this is the original client even behind a frontend. */
+  clientAddressOf(call: IdentifiableCall): string {
     const from = call.header(CLIENT_ADDRESS_HEADER);
     const client = this.#connectionCredentials(call.connection);
-    return from !== null && this.#isTrustedProxy(call, client) ? from : client.address;
+    return from !== null && this.#isTrustedProxy(call, client) ? from : client.remoteAddress;
   }
 
   /** Returns the TCP port of the client that `clientAddressOf` reports, or 0 if it is unknown. */
-  clientPortOf(call: CallOrigin): number {
+  clientSourcePortOf(call: IdentifiableCall): number {
     const client = this.#connectionCredentials(call.connection);
     if (call.header(CLIENT_ADDRESS_HEADER) === null || !this.#isTrustedProxy(call, client))
-      return client.port;
-    return Number(call.header(CLIENT_PORT_HEADER)) & 0xffff;
+      return client.remotePort;
+    return Number(call.header(CLIENT_SOURCE_PORT_HEADER)) & 0xffff;
   }
 
-  #isTrustedProxy(call: CallOrigin, client: ConnectionCredentials): boolean {
-    return client.isServer || client.verifiedSecretProof !== null || this.#hasValidSecretProof(call, client);
+  #isTrustedProxy(call: IdentifiableCall, client: ConnectionCredentials): boolean {
+    return (
+      client.isFromServer ||
+      client.verifiedClusterSecretProof !== null ||
+      this.#hasValidClusterSecretProof(call, client)
+    );
   }
 
   /** Returns the identity established by a certificate or the cluster secret, ignoring any token. */
-  identityIgnoringToken(call: CallOrigin): CallerIdentity {
+  identityIgnoringToken(call: IdentifiableCall): CallerIdentity {
     return this.#claimedIdentity(call) ?? ANONYMOUS;
   }
 
-  #identityCredentials(call: CallOrigin): Credentials {
+  #credentialsToActAsCaller(call: IdentifiableCall): CallCredentialsProvider {
     const named = this.#claimedIdentity(call) ?? ANONYMOUS;
     if (named.kind === "server") return this.privilegedDialer.credentials;
     const token = tokenOf(call);
@@ -214,43 +218,43 @@ export class Authenticator {
   }
 
   #identityClaimHeaders(address: string, who: string): Metadata {
-    return [[ACT_AS_HEADER, who], ...this.#secretProofHeaders(address)];
+    return [[ACT_AS_HEADER, who], ...this.#clusterSecretProofHeaders(address)];
   }
 
-  #secretProofHeaders(address: string): Metadata {
-    const proof = this.secretProofs.proofFor(address);
-    return proof === null ? NO_METADATA : [[SECRET_PROOF_HEADER, proof]];
+  #clusterSecretProofHeaders(address: string): Metadata {
+    const proof = this.clusterSecretProofs.proofFor(address);
+    return proof === null ? NO_METADATA : [[CLUSTER_SECRET_PROOF_HEADER, proof]];
   }
 
   /**
    * Returns the identity that the `raftkv-as` header or the client certificate names, ignoring any token. Returns null
    * if the caller uses that header to claim an identity, but cannot prove that it is a cluster process.
    */
-  #claimedIdentity(call: CallOrigin): CallerIdentity | null {
+  #claimedIdentity(call: IdentifiableCall): CallerIdentity | null {
     const who = call.header(ACT_AS_HEADER);
     if (who === "anonymous" || who === ACT_AS_UNTRUSTED_CLIENT) return ANONYMOUS;
     const client = this.#connectionCredentials(call.connection);
     if (who === null)
-      return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
-    if (!client.isServer && !this.#hasValidSecretProof(call, client)) {
+      return client.isFromServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
+    if (!client.isFromServer && !this.#hasValidClusterSecretProof(call, client)) {
       // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not accept
       // that claim, so treat the caller as the user that the certificate names.
       const isOwnCall = who === "server" && client.hasServerCertificate === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
-    if (who === "server") return SERVER_IDENTITY;
+    if (who === "server") return SERVER_CALLER_IDENTITY;
     return who.startsWith(ACT_AS_USER_PREFIX)
       ? { kind: "user", name: who.slice(ACT_AS_USER_PREFIX.length) }
       : null;
   }
 
-  #hasValidSecretProof(call: CallOrigin, client: ConnectionCredentials): boolean {
-    const proof = call.header(SECRET_PROOF_HEADER);
+  #hasValidClusterSecretProof(call: IdentifiableCall, client: ConnectionCredentials): boolean {
+    const proof = call.header(CLUSTER_SECRET_PROOF_HEADER);
     if (proof === null) return false;
-    if (proof !== client.verifiedSecretProof) {
+    if (proof !== client.verifiedClusterSecretProof) {
       const { localAddress = "", localPort = 0 } = call.connection;
-      if (!this.secretProofs.verifyProof(proof, localAddress, localPort)) return false;
-      client.verifiedSecretProof = proof;
+      if (!this.clusterSecretProofs.verifyProof(proof, localAddress, localPort)) return false;
+      client.verifiedClusterSecretProof = proof;
     }
     return true;
   }
@@ -258,13 +262,13 @@ export class Authenticator {
   /** Treats the connection's certificate as a user certificate, even if it is also valid for servers. */
   treatAsClient(connection: ByteStream): void {
     const client = this.#connectionCredentials(connection);
-    client.hasServerCertificate ??= client.isServer;
-    client.isServer = false;
+    client.hasServerCertificate ??= client.isFromServer;
+    client.isFromServer = false;
   }
 
   /** Treats the connection as coming from a cluster process, whatever its certificate. */
   treatAsServer(connection: ByteStream): void {
-    this.#connectionCredentials(connection).isServer = true;
+    this.#connectionCredentials(connection).isFromServer = true;
   }
 
   #connectionCredentials(connection: ByteStream): ConnectionCredentials {
@@ -272,9 +276,9 @@ export class Authenticator {
     if (client === undefined) {
       client = {
         ...identityFromCertificate(connection.certificate ?? null, this.#ownCertificate),
-        verifiedSecretProof: null,
-        address: connection.remoteAddress ?? "",
-        port: connection.remotePort ?? 0,
+        verifiedClusterSecretProof: null,
+        remoteAddress: connection.remoteAddress ?? "",
+        remotePort: connection.remotePort ?? 0,
       };
       this.#credentialsByConnection.set(connection, client);
     }
@@ -284,7 +288,7 @@ export class Authenticator {
 
 /** The authenticator of a process that has neither a secret nor a certificate. */
 export const PLAIN_AUTHENTICATOR: Authenticator = new Authenticator({
-  dialer: PLAIN_DIALER,
+  dialer: ANONYMOUS_PLAINTEXT_DIALER,
   secretPath: null,
 });
 
@@ -305,11 +309,11 @@ export function isPeerCertificate(certificate: X509Certificate, own: X509Certifi
 function identityFromCertificate(
   certificate: X509Certificate | null,
   own: X509Certificate | null,
-): Pick<ConnectionCredentials, "isServer" | "user"> {
-  if (certificate === null) return { isServer: false, user: null };
+): Pick<ConnectionCredentials, "isFromServer" | "user"> {
+  if (certificate === null) return { isFromServer: false, user: null };
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {
-    isServer: isPeerCertificate(certificate, own),
+    isFromServer: isPeerCertificate(certificate, own),
     // Ignore a name that contains NUL, CR or LF, because it could not be forwarded in a header.
     user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
   };

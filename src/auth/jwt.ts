@@ -7,7 +7,7 @@ import { pemText, readPem } from "../net/grpc/tls/tls-pem.ts";
 
 type Payload = Readonly<Record<string, unknown>>;
 
-export interface JwtKeys {
+export interface JwtSignerAndVerifier {
   /** Signs a token. Null if only a public key is configured. */
   readonly sign: ((payload: Payload) => string) | null;
   /**
@@ -21,7 +21,7 @@ export interface JwtKeys {
  * Loads the JWT keys. Rejects with RaftKvError "invalidArgument" if a key is unreadable, or does not match the
  * algorithm or the other key.
  */
-export async function loadJwtKeys(settings: JwtSettings): Promise<JwtKeys> {
+export async function loadJwtKeys(settings: JwtSettings): Promise<JwtSignerAndVerifier> {
   // The JWT library is loaded lazily, because most processes never need it.
   const { createSigner, createVerifier } = await import("fast-jwt");
   const algorithm = settings.method;

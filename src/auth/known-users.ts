@@ -7,39 +7,41 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
  * disabled meanwhile.
  */
 export class KnownUsers {
-  readonly #machine: AuthAndStore;
+  readonly #stateMachine: AuthAndStore;
   readonly #save: (auth: AuthState) => Promise<void>;
   #savedAuth: AuthState;
   #pendingSave = Promise.resolve();
   #authStateFromPeer: AuthState | null = null;
-  #fallbackAuth: AuthState | null = null;
+  #fallbackIfAuthDisabled: AuthState | null = null;
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
   constructor(machine: AuthAndStore, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
-    this.#machine = machine;
+    this.#stateMachine = machine;
     this.#savedAuth = saved;
     this.#save = save;
   }
 
   /** The users and roles that are used to authorize calls. */
   get auth(): AuthState {
-    const { localAuth } = this;
-    if (this.#authStateFromPeer !== null && this.#authStateFromPeer.revision > localAuth.revision)
+    const { authWithoutOverrides } = this;
+    if (this.#authStateFromPeer !== null && this.#authStateFromPeer.revision > authWithoutOverrides.revision)
       return this.#authStateFromPeer;
-    return this.#fallbackAuth === null || localAuth.isEnabled ? localAuth : this.#fallbackAuth;
+    return this.#fallbackIfAuthDisabled === null || authWithoutOverrides.isEnabled
+      ? authWithoutOverrides
+      : this.#fallbackIfAuthDisabled;
   }
 
   /**
    * The users and roles in the state machine or those saved on disk, whichever are newer. Ignores the overrides of
-   * `setTemporaryUsers`.
+   * `setAuthOverrides`.
    */
-  get localAuth(): AuthState {
-    const { auth } = this.#machine;
+  get authWithoutOverrides(): AuthState {
+    const { auth } = this.#stateMachine;
     return auth.revision < this.#savedAuth.revision ? this.#savedAuth : auth;
   }
 
   get store(): AuthAndStore["store"] {
-    return this.#machine.store;
+    return this.#stateMachine.store;
   }
 
   /**
@@ -47,14 +49,14 @@ export class KnownUsers {
    * - `users` is another member's auth state. It is used while it is newer than the local state.
    * - `fallback` is used if `users` is null or not newer, and authentication is disabled in the local state.
    */
-  setTemporaryUsers(users: AuthState | null, fallback: AuthState | null): void {
+  setAuthOverrides(users: AuthState | null, fallback: AuthState | null): void {
     this.#authStateFromPeer = users;
-    this.#fallbackAuth = fallback;
+    this.#fallbackIfAuthDisabled = fallback;
   }
 
   /** Saves the users if the entries just applied have changed them. */
   saveIfChanged(): void {
-    const { auth } = this.#machine;
+    const { auth } = this.#stateMachine;
     if (auth.revision <= this.#savedAuth.revision) return;
     this.#savedAuth = auth;
     void this.rewriteUsersFile();

@@ -34,13 +34,13 @@ const FAILED_LOGIN_DELAY_MS = 1000;
 const MAX_QUEUED_HASHES_PER_ADDRESS = 10_000;
 const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
-const MAX_QUEUED_LOGIN_ATTEMPTS = 5;
+const MAX_QUEUED_PER_USER_AND_ADDRESS = 5;
 /**
  * Once this many addresses have queued logins for one user, every password is checked with the slow hash instead of the
  * cache. Guesses are throttled only per address, so an attacker with many addresses could otherwise test them quickly
  * against the cache.
  */
-const MIN_ADDRESSES_TO_SKIP_CACHE = 10;
+const MIN_CLIENT_IPS_TO_FORCE_SLOW_HASH = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
 
 /** A set of named, bounded task queues. The tasks in one queue run one at a time. */
@@ -84,7 +84,7 @@ interface LoginCall {
   readonly isOver: boolean;
 }
 
-interface SharedPasswordCheck {
+interface InFlightPasswordCheck {
   readonly result: Promise<boolean>;
   readonly logins: LoginCall[];
 }
@@ -97,21 +97,21 @@ export interface PasswordHasher {
   verify(password: Buffer, hash: string): Promise<boolean>;
 }
 
-export class Passwords {
+export class PasswordService {
   readonly #hasher: PasswordHasher;
   readonly #clock: Clock;
-  readonly #cacheHmacKey: string;
+  readonly #hmacKeyForCache: string;
   readonly #bcryptCost: number;
   /** Queued login attempts, by user and then by client address. */
   readonly #loginQueuesByUser = new Map<ByteString, KeyedTaskQueues>();
   readonly #hashQueuesByAddress = new KeyedTaskQueues(MAX_QUEUED_HASHES_PER_ADDRESS);
   /** The global queue. It holds at most one hash per address, which makes the order round-robin. */
-  readonly #hashQueue = new KeyedTaskQueues(MAX_QUEUED_HASHES);
+  readonly #globalHashQueue = new KeyedTaskQueues(MAX_QUEUED_HASHES);
   #queuedHashCount = 0;
   /** The cache of verified passwords: maps a stored password hash to a fast HMAC of the password. */
   readonly #verifiedPasswords = new Map<string, string>();
   /** In-flight password checks. Concurrent logins with the same user and password share one. */
-  readonly #inFlightChecks = new Map<string, SharedPasswordCheck>();
+  readonly #inFlightChecks = new Map<string, InFlightPasswordCheck>();
 
   /** `processKey` is a random HMAC key for the password cache. `cost` is the bcrypt cost of new hashes, from 4 to 31. */
   constructor(
@@ -123,7 +123,7 @@ export class Passwords {
     this.#hasher = hasher;
     this.#bcryptCost = cost;
     this.#clock = clock;
-    this.#cacheHmacKey = processKey;
+    this.#hmacKeyForCache = processKey;
   }
 
   /** Hashes a new password. Rejects with GrpcError if the queue is full. */
@@ -150,8 +150,8 @@ export class Passwords {
     // Check the attempt limit before the password cache. Otherwise a client over the limit could keep guessing, because
     // a correct guess would still succeed through the cache.
     attempts?.checkCapacity(address);
-    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MIN_ADDRESSES_TO_SKIP_CACHE;
-    const fast = createHmac("sha256", this.#cacheHmacKey).update(password, "latin1").digest("hex");
+    const mayBeFast = hash !== null && (attempts?.size ?? 0) < MIN_CLIENT_IPS_TO_FORCE_SLOW_HASH;
+    const fast = createHmac("sha256", this.#hmacKeyForCache).update(password, "latin1").digest("hex");
     if (mayBeFast && this.#verifiedPasswords.get(hash) === fast) return true;
     const name = `${fast} ${hash} ${user}`;
     let check = this.#inFlightChecks.get(name);
@@ -165,7 +165,9 @@ export class Passwords {
           : passwordMatchesHash(this.#hasher, password, hash, this.#bcryptCost);
       check = {
         logins,
-        result: this.#verifyThrottled(user, address, verify).finally(() => this.#inFlightChecks.delete(name)),
+        result: this.#verifyWithThrottling(user, address, verify).finally(() =>
+          this.#inFlightChecks.delete(name),
+        ),
       };
       this.#inFlightChecks.set(name, check);
     }
@@ -179,8 +181,9 @@ export class Passwords {
   }
 
   /** Queues `verify` behind earlier attempts for this user and address, with a delay after each failure. */
-  #verifyThrottled(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
-    const attempts = this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_LOGIN_ATTEMPTS);
+  #verifyWithThrottling(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
+    const attempts =
+      this.#loginQueuesByUser.get(user) ?? new KeyedTaskQueues(MAX_QUEUED_PER_USER_AND_ADDRESS);
     this.#loginQueuesByUser.set(user, attempts);
     return new Promise((resolve) => {
       const attempt = async (): Promise<void> => {
@@ -198,7 +201,7 @@ export class Passwords {
     if (this.#queuedHashCount >= MAX_QUEUED_HASHES) throw etcdError("too many requests");
     this.#queuedHashCount += 1;
     try {
-      return await this.#hashQueuesByAddress.run(address, () => this.#hashQueue.run("", hash));
+      return await this.#hashQueuesByAddress.run(address, () => this.#globalHashQueue.run("", hash));
     } finally {
       this.#queuedHashCount -= 1;
     }

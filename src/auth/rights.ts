@@ -12,39 +12,42 @@ import { decodeUtf8OrNull, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
-import { authorOfClient } from "../engine/kv/history/author.ts";
+import { formatWriteAuthor } from "../engine/kv/history/author.ts";
 import { FULL_VISIBILITY, type HistoryVisibility } from "../engine/kv/history/changes-page.ts";
-import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
+import { intersection, isEmptyRange, singleKeyRange, type KeyRange } from "../engine/kv/key-range.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { UserAuthView, AuthGuard } from "./guard.ts";
-import { cachedIdentityOf, tokenOf, type CallOrigin, type CallerIdentity } from "./identity.ts";
+import { cachedIdentityOf, tokenOf, type IdentifiableCall, type CallerIdentity } from "./identity.ts";
 import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
-import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/required-permissions.ts";
+import {
+  type RequiredPermission,
+  permissionsNeededForOperation,
+} from "../engine/kv/auth/required-permissions.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
 import { etcdError, STANDBY_STALE_AUTH_ERROR_TEXT } from "../net/wire/etcd-errors.ts";
 import { standbyServesOnlyRoot } from "./stale-users.ts";
 
 /** Returns the permissions that a call by this user requires. Evaluated once the store is up to date. */
-export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
+export type GetRequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
 
-export const NO_PERMISSIONS_REQUIRED: RequiredPermissions = () => [];
+export const NO_PERMISSIONS_REQUIRED: GetRequiredPermissions = () => [];
 
 /** The origin of a call. `connection` is null for the server's internal calls. */
-export type CallSource = Pick<CallOrigin, "header"> & {
-  readonly connection: CallOrigin["connection"] | null;
+export type RemoteOrInternalCall = Pick<IdentifiableCall, "header"> & {
+  readonly connection: IdentifiableCall["connection"] | null;
 };
 
 /** An authorized caller, kept so that a long-lived call can be checked again when permissions change. */
 export interface AuthorizedCaller {
-  readonly call: CallSource;
+  readonly call: RemoteOrInternalCall;
   readonly identity: CallerIdentity;
   /** The revision of the user's password when the call was authorized, or null if the caller is not a user. */
   readonly passwordRevision: number | null;
 }
 
-const SERVER_IDENTITY: CallerIdentity = { kind: "server" };
+const SERVER_CALLER_IDENTITY: CallerIdentity = { kind: "server" };
 
 /** The latest users and roles that a process knows. */
 export interface AuthStateSource {
@@ -71,13 +74,13 @@ const ANONYMOUS_USER_NAME = "";
 export class Authorizer {
   readonly #guard: AuthGuard;
   readonly #node: Pick<Node, "status" | "awaitLinearizableRead" | "lastAuthChangeIndex">;
-  readonly #machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
+  readonly #stateMachine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
   readonly #authSource: AuthStateSource;
   /** The users and roles at the last notification of the listeners. */
-  #lastNotifiedAuth: AuthState;
-  #wereReadsRootOnly = false;
+  #authAtLastNotification: AuthState;
+  #wasRootOnlyAtLastNotification = false;
   readonly #permissionListeners = new Set<() => void>();
-  #isCatchingUp: boolean;
+  #isMemberCatchingUp: boolean;
 
   constructor(
     guard: AuthGuard,
@@ -87,15 +90,15 @@ export class Authorizer {
   ) {
     this.#guard = guard;
     this.#node = node;
-    this.#machine = machine;
+    this.#stateMachine = machine;
     this.#authSource = users;
-    this.#lastNotifiedAuth = users.auth;
-    this.#isCatchingUp = node.status().abstains;
+    this.#authAtLastNotification = users.auth;
+    this.#isMemberCatchingUp = node.status().abstains;
   }
 
   /** Authenticates and authorizes the caller. Throws GrpcError if the caller lacks a required permission. */
-  check(call: CallSource, needs: RequiredPermissions): AuthorizedCaller {
-    const identity = isClientCall(call) ? this.#guard.authorize(call) : SERVER_IDENTITY;
+  check(call: RemoteOrInternalCall, needs: GetRequiredPermissions): AuthorizedCaller {
+    const identity = isRemoteCall(call) ? this.#guard.authorize(call) : SERVER_CALLER_IDENTITY;
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
     const refusal = this.permissionErrorFor(holder, needs);
     if (refusal !== null) throw refusal;
@@ -106,7 +109,7 @@ export class Authorizer {
    * Returns an error if the caller does not currently have the required permissions, and otherwise null. The caller is
    * also denied if the user's password has changed since the call began.
    */
-  permissionErrorFor(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
+  permissionErrorFor(holder: AuthorizedCaller, needs: GetRequiredPermissions): GrpcError | null {
     const verdict = this.#evaluatePermissions(holder, needs);
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
@@ -118,8 +121,8 @@ export class Authorizer {
   }
 
   /** Logs that a call is refused, and returns the error. */
-  reportRefusal(call: CallSource, error: GrpcError): GrpcError {
-    return isClientCall(call) ? this.#guard.reportRefusal(call, error) : error;
+  reportRefusal(call: RemoteOrInternalCall, error: GrpcError): GrpcError {
+    return isRemoteCall(call) ? this.#guard.reportRefusal(call, error) : error;
   }
 
   get isAuthEnabled(): boolean {
@@ -127,9 +130,9 @@ export class Authorizer {
   }
 
   /** Returns whether `check` would pass, without logging a denial. */
-  allows(call: CallSource, needs: RequiredPermissions): boolean {
-    if (!isClientCall(call)) return true;
-    if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
+  allows(call: RemoteOrInternalCall, needs: GetRequiredPermissions): boolean {
+    if (!isRemoteCall(call)) return true;
+    if (!this.#guard.mayCallMethod(call, call.header(":path") ?? "")) return false;
     if (!this.isAuthEnabled) return true;
     const identity = cachedIdentityOf(call);
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
@@ -137,26 +140,26 @@ export class Authorizer {
   }
 
   /** Returns the user name that is recorded with the caller's writes, or "" if the caller is not a user. */
-  userOf(call: CallSource): ByteString {
-    return isClientCall(call) ? this.#recordedUserName(this.#guard.identityOf(call)) : ANONYMOUS_USER_NAME;
+  userOf(call: RemoteOrInternalCall): ByteString {
+    return isRemoteCall(call) ? this.#recordedUserName(this.#guard.identityOf(call)) : ANONYMOUS_USER_NAME;
   }
 
   /**
    * Returns whether the caller still has the name `user`, which `userOf` returned earlier. The name can change if
    * authentication was enabled in between. Call `allows` first, which refreshes the caller's identity.
    */
-  isSameUser(call: CallSource, user: ByteString): boolean {
+  isCallerUnchanged(call: RemoteOrInternalCall, user: ByteString): boolean {
     return (
-      !this.isAuthEnabled || !isClientCall(call) || this.#recordedUserName(cachedIdentityOf(call)) === user
+      !this.isAuthEnabled || !isRemoteCall(call) || this.#recordedUserName(cachedIdentityOf(call)) === user
     );
   }
 
-  authorOf(call: CallSource, user: ByteString = this.userOf(call)): ByteString {
-    return isClientCall(call) ? authorOfClient(this.#guard.authenticator.clientAddressOf(call), user) : "";
+  authorOf(call: RemoteOrInternalCall, user: ByteString = this.userOf(call)): ByteString {
+    return isRemoteCall(call) ? formatWriteAuthor(this.#guard.authenticator.clientAddressOf(call), user) : "";
   }
 
   /** Returns the parts of a range's history that an already authenticated caller may read. Throws GrpcError if there are none. */
-  historyVisibilityOf(call: CallOrigin, range: KeyRange): HistoryVisibility {
+  historyVisibilityOf(call: IdentifiableCall, range: KeyRange): HistoryVisibility {
     const { auth } = this.#authSource;
     const identity = cachedIdentityOf(call);
     const user = identity.kind === "user" ? identity.name : ANONYMOUS_USER_NAME;
@@ -171,12 +174,12 @@ export class Authorizer {
     return { readableRanges: ranges, showsClientAddresses: false };
   }
 
-  permissionsForCommand(content: CommandContent): RequiredPermissions {
-    return () => declarationOf(content).requiredPermissions(content, this.#machine.store);
+  permissionsForCommand(content: CommandContent): GetRequiredPermissions {
+    return () => declarationOf(content).requiredPermissions(content, this.#stateMachine.store);
   }
 
   /** Returns whether the caller may access these keys, according to this member's possibly stale permissions. */
-  mayAccessKeys(call: CallOrigin, keys: KeyAccess): boolean {
+  mayAccessKeys(call: IdentifiableCall, keys: KeyAccess): boolean {
     const { within } = keys;
     if (within === undefined) return this.allows(call, this.permissionsForKeys(keys));
     const { auth } = this.#authSource;
@@ -190,18 +193,20 @@ export class Authorizer {
     });
   }
 
-  permissionsForKeys(keys: KeyAccess | null): RequiredPermissions {
+  permissionsForKeys(keys: KeyAccess | null): GetRequiredPermissions {
     const operation = keys?.isFiltered ? null : keys?.operation;
-    return operation ? () => permissionsOfOperation(operation, this.#machine.store) : NO_PERMISSIONS_REQUIRED;
+    return operation
+      ? () => permissionsNeededForOperation(operation, this.#stateMachine.store)
+      : NO_PERMISSIONS_REQUIRED;
   }
 
   /**
    * Whether this member started without data and has not caught up. Its permissions are then unreliable: it may already
    * have keys, but not yet the entry that enabled authentication.
    */
-  get isCatchingUp(): boolean {
+  get isMemberCatchingUp(): boolean {
     this.#updateCatchingUp();
-    return this.#isCatchingUp;
+    return this.#isMemberCatchingUp;
   }
 
   /**
@@ -209,7 +214,7 @@ export class Authorizer {
    * seems disabled, because this member may not have applied AuthEnable yet. The promise also resolves if the read
    * fails, and permissions may then be stale.
    */
-  async waitForLatestPermissions(call: CallSource): Promise<void> {
+  async waitForLatestPermissions(call: RemoteOrInternalCall): Promise<void> {
     if (this.isAuthEnabled || tokenOf(call) !== null) await this.#node.awaitLinearizableRead();
   }
 
@@ -226,12 +231,12 @@ export class Authorizer {
   onEntriesApplied(): void {
     this.#updateCatchingUp();
     if (
-      this.#lastNotifiedAuth === this.#authSource.auth &&
-      this.#wereReadsRootOnly === this.#areReadsRootOnly
+      this.#authAtLastNotification === this.#authSource.auth &&
+      this.#wasRootOnlyAtLastNotification === this.#areReadsRootOnly
     )
       return;
-    this.#wereReadsRootOnly = this.#areReadsRootOnly;
-    this.#lastNotifiedAuth = this.#authSource.auth;
+    this.#wasRootOnlyAtLastNotification = this.#areReadsRootOnly;
+    this.#authAtLastNotification = this.#authSource.auth;
     for (const listener of this.#permissionListeners) listener();
   }
 
@@ -242,18 +247,18 @@ export class Authorizer {
   }
 
   #updateCatchingUp(): void {
-    if (!this.#isCatchingUp) return;
+    if (!this.#isMemberCatchingUp) return;
     const { abstains, commitIndex } = this.#node.status();
-    this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;
+    this.#isMemberCatchingUp = abstains || this.#stateMachine.appliedIndex < commitIndex;
   }
 
   get #areReadsRootOnly(): boolean {
-    return standbyServesOnlyRoot(this.#machine.clusterInfo.standby);
+    return standbyServesOnlyRoot(this.#stateMachine.clusterInfo.standby);
   }
 
   #evaluatePermissions(
     { identity, passwordRevision }: AuthorizedCaller,
-    needs: RequiredPermissions,
+    needs: GetRequiredPermissions,
   ): "permitted" | "denied" | "stale" {
     const { auth } = this.#authSource;
     if (!auth.isEnabled || identity.kind === "server") return "permitted";
@@ -273,11 +278,11 @@ export class Authorizer {
   }
 }
 
-function isClientCall(call: CallSource): call is CallOrigin {
+function isRemoteCall(call: RemoteOrInternalCall): call is IdentifiableCall {
   return call.connection !== null;
 }
 
-function permissionDeniedError(call: CallSource, identity: CallerIdentity): GrpcError {
+function permissionDeniedError(call: RemoteOrInternalCall, identity: CallerIdentity): GrpcError {
   if (METHODS.get(call.header(":path") ?? "")?.isNative !== true) {
     return new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
   }
@@ -286,8 +291,8 @@ function permissionDeniedError(call: CallSource, identity: CallerIdentity): Grpc
 }
 
 /** Yields the permissions required to read these keys. */
-export function* readPermissionsFor(
+export function* permissionsNeededToRead(
   keys: Iterable<ByteString>,
 ): Generator<RequiredPermission, void, undefined> {
-  for (const key of keys) yield { access: "read", range: singleKey(key) };
+  for (const key of keys) yield { access: "read", range: singleKeyRange(key) };
 }

@@ -14,7 +14,7 @@ export function passwordLines(bytes: Buffer): readonly string[] {
  * others are needed if release 0.5 set the password from this file: that release ignored the file's encoding, and used
  * the whole file as root's initial password. An ordinary one-line file yields only one candidate.
  */
-export function candidatePasswords(bytes: Buffer): readonly string[] {
+export function passwordsToTry(bytes: Buffer): readonly string[] {
   const [password] = passwordLines(bytes);
   if (password === undefined) return [];
   const wholeFile = bytes.toString().replace(/[\r\n]+$/, "");

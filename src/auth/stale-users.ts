@@ -3,15 +3,15 @@
  * (rule Y7 in RULES.md). The standby marks its users as stale in its notes before it copies newer keys.
  */
 import type { StandbyState } from "../engine/kv/standby/standby-step.ts";
-import { raftCodecOf } from "../net/wire/definition.ts";
+import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
 /** Caches whether the users are stale in each standby state, so that the standby's notes are not decoded on every read. */
-const stalenessCache = new WeakMap<StandbyState, boolean>();
+const hasStaleUsersCache = new WeakMap<StandbyState, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */
 export function decodeStandbyNotes(notes: string): StandbyNotes {
-  return raftCodecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
+  return codecOfNativeMessage("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
 }
 
 export function hasStaleUsers(notes: StandbyNotes | null): boolean {
@@ -20,5 +20,7 @@ export function hasStaleUsers(notes: StandbyNotes | null): boolean {
 
 export function standbyServesOnlyRoot(standby: StandbyState | null): boolean {
   if (standby === null || standby.isOpen) return false;
-  return stalenessCache.getOrInsertComputed(standby, ({ notes }) => hasStaleUsers(decodeStandbyNotes(notes)));
+  return hasStaleUsersCache.getOrInsertComputed(standby, ({ notes }) =>
+    hasStaleUsers(decodeStandbyNotes(notes)),
+  );
 }

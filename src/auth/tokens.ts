@@ -8,12 +8,12 @@ import { createHmac, hash, timingSafeEqual } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
-import { PLACEHOLDER_TOKEN_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
-import { DamagedValue } from "../engine/kv/damaged-values.ts";
+import { DUMMY_TOKEN_SIGNING_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
+import { DamagedValueError } from "../engine/kv/damaged-values.ts";
 import type { StoreReader } from "../engine/kv/store/store-reader.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import type { JwtKeys } from "./jwt.ts";
+import type { JwtSignerAndVerifier } from "./jwt.ts";
 
 /** The size of the token cache. Verifying a signature takes 5 µs, and clients send the same token with each call. */
 const TOKEN_CACHE_SIZE = 1024;
@@ -51,7 +51,7 @@ interface TokenClaims {
 export interface TokenOptions {
   /** Whether each use of a token restarts its lifetime, on this server only. */
   readonly isRenewedByUse?: boolean;
-  readonly jwt?: JwtKeys;
+  readonly jwt?: JwtSignerAndVerifier;
 }
 
 export class Tokens {
@@ -62,7 +62,7 @@ export class Tokens {
   /** The cache of tokens that were verified against `#cachedSigningKey`. */
   readonly #verifiedTokens = new Map<string, TokenClaims>();
   /** The cache size that triggers the next eviction. */
-  #evictionThreshold = TOKEN_CACHE_SIZE;
+  #cacheSizeAtNextEviction = TOKEN_CACHE_SIZE;
   #cachedSigningKey: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
@@ -102,7 +102,7 @@ export class Tokens {
   /** Returns the user to whom the token was issued. Throws GrpcError if the token is invalid or has expired. */
   userForToken(token: string): ByteString {
     const { tokenKey, users } = this.#authAndStore.auth;
-    const hasNoKey = tokenKey === PLACEHOLDER_TOKEN_KEY && this.#options.jwt === undefined;
+    const hasNoKey = tokenKey === DUMMY_TOKEN_SIGNING_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
     if (tokenKey !== this.#cachedSigningKey) {
       this.#verifiedTokens.clear();
@@ -136,7 +136,7 @@ export class Tokens {
     const { jwt } = this.#options;
     const claim = jwt === undefined ? verifyNativeToken(token, key) : verifyJwt(jwt, token, key);
     if (claim === null) return null;
-    if (this.#verifiedTokens.size >= this.#evictionThreshold) this.#evictTokens();
+    if (this.#verifiedTokens.size >= this.#cacheSizeAtNextEviction) this.#evictTokens();
     this.#verifiedTokens.set(token, claim);
     return claim;
   }
@@ -150,7 +150,7 @@ export class Tokens {
     for (const [token, { expiresMs, isRejectedForClockSkew }] of this.#verifiedTokens)
       if (expiresMs <= nowMs || !(isRejectedForClockSkew || this.#options.isRenewedByUse))
         this.#verifiedTokens.delete(token);
-    this.#evictionThreshold = Math.max(TOKEN_CACHE_SIZE, 2 * this.#verifiedTokens.size);
+    this.#cacheSizeAtNextEviction = Math.max(TOKEN_CACHE_SIZE, 2 * this.#verifiedTokens.size);
   }
 }
 
@@ -170,7 +170,7 @@ function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
   } catch (error) {
     // If the revision's timestamp is damaged, reject the token. The client can log in again, and its new token does not
     // depend on that timestamp.
-    if (error instanceof DamagedValue) return true;
+    if (error instanceof DamagedValueError) return true;
     throw error;
   }
 }
@@ -188,7 +188,7 @@ function verifyNativeToken(token: string, key: string): TokenClaims | null {
 }
 
 function signedJwt(
-  { sign }: JwtKeys,
+  { sign }: JwtSignerAndVerifier,
   { user, authRevision, expiresMs, issuedMs, loginRevisionAndTime }: TokenClaims,
   key: string,
 ): string {
@@ -206,11 +206,11 @@ function signedJwt(
     exp,
     issuedMs,
     after: loginRevisionAndTime?.[0],
-    cluster: clusterClaimOf(key),
+    cluster: deriveJwtClusterClaim(key),
   });
 }
 
-function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null {
+function verifyJwt(jwt: JwtSignerAndVerifier, token: string, key: string): TokenClaims | null {
   const {
     username,
     revision,
@@ -221,7 +221,7 @@ function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null
     cluster,
   } = jwt.verify(token) ?? {};
   if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
-  if (cluster !== undefined && cluster !== clusterClaimOf(key)) return null;
+  if (cluster !== undefined && cluster !== deriveJwtClusterClaim(key)) return null;
   // A token from an external issuer may have any lifetime, so its issue time comes from `iat` and is not derived from
   // its expiry.
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
@@ -240,7 +240,7 @@ function verifyJwt(jwt: JwtKeys, token: string, key: string): TokenClaims | null
  * Derives the JWT's `cluster` claim from the replicated token key. A restore changes that key, so earlier JWTs become
  * invalid even if the operator's JWT keys stay the same.
  */
-function clusterClaimOf(key: string): string {
+function deriveJwtClusterClaim(key: string): string {
   return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
 }
 

@@ -22,11 +22,11 @@ import {
 } from "../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
-  openFilePart,
+  openFileFromOffset,
   SEGMENT_CHUNK_BYTES,
-  spoolFileOf,
+  backingFileReaderOf,
   verifyPart,
-  type FilePart,
+  type FileFromOffset,
 } from "../engine/storage/values/segment-reading.ts";
 
 const TRAILER_ALIGNMENT_BYTES = 512;
@@ -50,7 +50,7 @@ export async function readBackupFile(
     return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
   }
   const content = await readBackupCheckpoint(fs, path);
-  const whole = await openFilePart(fs, path, content.info.totalBytes);
+  const whole = await openFileFromOffset(fs, path, content.info.totalBytes);
   return closeOnError(whole.file, async () => {
     await loadSegmentsFrom(whole, content);
     if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
@@ -61,7 +61,7 @@ export async function readBackupFile(
 
 /** Reads only the checkpoint at the start of a RaftKV backup file. The keys and values in its segments are not loaded. */
 export function readBackupCheckpoint(fs: FileSystem, path: string): Promise<SnapshotContent> {
-  return loadSnapshot(path, checkpointChunks(path, readFileInChunks(fs, path)));
+  return loadSnapshot(path, takeChunksUntilCheckpointEnd(path, readFileInChunks(fs, path)));
 }
 
 /** Reads a snapshot in etcd's format. Resolves to null if the file has another format or is missing. */
@@ -88,13 +88,13 @@ async function readEtcdSnapshot(
  * Yields the checkpoint at the start of a backup. A checkpoint is text, so a zero byte proves that the file is not a
  * valid backup.
  */
-async function* checkpointChunks(
+async function* takeChunksUntilCheckpointEnd(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
   const end = new SnapshotEndDetector();
   for await (const chunk of chunks) {
-    const text = chunk.subarray(0, end.consume(chunk));
+    const text = chunk.subarray(0, end.consumeAndCountSnapshotBytes(chunk));
     const zero = text.indexOf(0);
     yield zero === -1 ? text : text.subarray(0, zero);
     if (zero !== -1) throw corruptFileError(path, null, NOT_A_SNAPSHOT_MESSAGE);
@@ -102,7 +102,7 @@ async function* checkpointChunks(
   }
 }
 
-function loadSegmentsFrom(whole: FilePart, content: SnapshotContent): Promise<void> {
+function loadSegmentsFrom(whole: FileFromOffset, content: SnapshotContent): Promise<void> {
   let start = content.fileSizeAndChecksum.size;
   return loadSegments(content, {
     closesKeysFilesAfterLoad: false,
@@ -111,12 +111,12 @@ function loadSegmentsFrom(whole: FilePart, content: SnapshotContent): Promise<vo
       const values = { ...whole, start: start + info.keys.size };
       await verifyPart(values, info.values);
       start = values.start + info.values.size;
-      return spoolFileOf(values);
+      return backingFileReaderOf(values);
     },
   });
 }
 
-async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Promise<void> {
+async function checkTrailer({ path, file }: FileFromOffset, snapshotBytes: number): Promise<void> {
   const hash = createHash("sha256");
   for (let at = 0; at < snapshotBytes; at += SEGMENT_CHUNK_BYTES) {
     hash.update(await file.read(at, Math.min(SEGMENT_CHUNK_BYTES, snapshotBytes - at)));
@@ -161,6 +161,6 @@ export async function bumpRevision<B extends Pick<Backup, "state"> & AsyncDispos
     const why = `the backup has revision ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
     throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
   }
-  store.restoreRevisions(revision, revision);
+  store.setRevisionsAfterLoad(revision, revision);
   return backup;
 }

@@ -12,7 +12,7 @@ export function spoolDirectory(): string {
 }
 
 /** Resolves to `file`, or for "-" to a temporary copy of stdin. */
-export async function resolveFileOrStdin(file: string): Promise<InputFile> {
+export async function useFileOrSpoolStdin(file: string): Promise<InputFile> {
   if (file === "-") return spoolToTemporaryFile(Bun.stdin.stream(), spoolDirectory());
   return { path: file, [Symbol.asyncDispose]: async () => {} };
 }

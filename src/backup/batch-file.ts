@@ -11,25 +11,25 @@ import { collectGarbageIfDue } from "./garbage.ts";
 
 const LENGTH_PREFIX_BYTES = 4;
 
-export class BatchFile<Item> implements AsyncDisposable {
+export class SpillFile<Item> implements AsyncDisposable {
   readonly #file: FileHandle;
-  #size = 0;
+  #sizeBytes = 0;
 
   private constructor(file: FileHandle) {
     this.#file = file;
   }
 
   /** Creates the file and unlinks it at once, so that even a killed command leaves no keys or values on disk. */
-  static async create<Item>(directory: string): Promise<BatchFile<Item>> {
+  static async create<Item>(directory: string): Promise<SpillFile<Item>> {
     const path = `${directory}/raftkv-batches-${randomUUID().slice(0, 8)}.tmp`;
     const file = await open(path, "ax+", 0o600);
     await rm(path);
-    return new BatchFile(file);
+    return new SpillFile(file);
   }
 
   /** The offset of the next batch. */
-  get size(): number {
-    return this.#size;
+  get sizeBytes(): number {
+    return this.#sizeBytes;
   }
 
   async append(items: readonly Item[]): Promise<void> {
@@ -38,12 +38,12 @@ export class BatchFile<Item> implements AsyncDisposable {
     const bytes = Buffer.concat([Buffer.alloc(LENGTH_PREFIX_BYTES), batch]);
     bytes.writeUInt32LE(batch.length);
     await this.#file.appendFile(bytes);
-    this.#size += bytes.length;
+    this.#sizeBytes += bytes.length;
     collectGarbageIfDue(bytes.length);
   }
 
   /** Yields the batches between two offsets, as they were appended. */
-  async *batches(start: number = 0, end: number = this.#size): AsyncGenerator<readonly Item[]> {
+  async *batches(start: number = 0, end: number = this.#sizeBytes): AsyncGenerator<readonly Item[]> {
     for (let at = start; at < end;) {
       const length = (await this.#read(at, LENGTH_PREFIX_BYTES)).readUInt32LE();
       yield deserialize(await this.#read(at + LENGTH_PREFIX_BYTES, length)) as readonly Item[];

@@ -6,8 +6,8 @@ import { FULL_KEY_RANGE, type RevisionStore } from "../engine/kv/store/revision-
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { spoolToTemporaryFile } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
-import { openLiveKeyReader, type LiveSnapshotKey } from "./present-keys.ts";
-import type { HistorySource } from "./undo/history-source.ts";
+import { openSnapshotKeyReader, type LiveSnapshotKey } from "./present-keys.ts";
+import type { RevisionHistorySource } from "./undo/history-source.ts";
 
 /**
  * Yields the keys and values of a snapshot as JSON lines, in key order. The snapshot is not sorted by key, so it is
@@ -21,7 +21,7 @@ export async function* exportSnapshotAsJsonLines(
 ): AsyncGenerator<string> {
   const file = await spoolToTemporaryFile(chunks, directory);
   // The open file stays readable after it is unlinked.
-  await using keys = await openLiveKeyReader(new OsFileSystem(), file.path, directory).finally(() =>
+  await using keys = await openSnapshotKeyReader(new OsFileSystem(), file.path, directory).finally(() =>
     file[Symbol.asyncDispose](),
   );
   for await (const page of keys.pages(range)) {
@@ -58,11 +58,11 @@ function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: L
  * The TTL to export for a key of a past revision if its lease has ended, so that the real TTL is unknown. Without a
  * TTL, an import would make the key permanent.
  */
-const ENDED_LEASE_TTL_SECONDS = 1;
+const FALLBACK_LEASE_TTL_SECONDS = 1;
 
 /** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */
 export async function* exportRevisionAsJsonLines(
-  past: HistorySource,
+  past: RevisionHistorySource,
   range: KeyRange,
   revision: Revision,
   signal: AbortSignal,
@@ -73,7 +73,7 @@ export async function* exportRevisionAsJsonLines(
     for (const { key, value, lease } of page) {
       if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
       if (!ttls.has(lease))
-        ttls.set(lease, (await past.grantedTtlSeconds(lease, revision)) ?? ENDED_LEASE_TTL_SECONDS);
+        ttls.set(lease, (await past.grantedTtlSeconds(lease, revision)) ?? FALLBACK_LEASE_TTL_SECONDS);
       yield formatLine({ key, value, ttl: ttls.get(lease) ?? null });
       onKey();
     }

@@ -13,18 +13,15 @@ const MIN_BYTES_BETWEEN_GCS = 2 * 1024 * 1024;
  */
 const GC_THRESHOLD_RSS_FRACTION = 1 / 32;
 
-let bytesUntilCollection = MIN_BYTES_BETWEEN_GCS;
+let bytesUntilNextGc = MIN_BYTES_BETWEEN_GCS;
 
 /**
  * Records that a command has read or written `bytes` bytes that it no longer needs. Forces a garbage collection once
  * the total reaches a threshold.
  */
 export function collectGarbageIfDue(bytes: number): void {
-  bytesUntilCollection -= bytes;
-  if (bytesUntilCollection > 0) return;
+  bytesUntilNextGc -= bytes;
+  if (bytesUntilNextGc > 0) return;
   Bun.gc(true);
-  bytesUntilCollection = Math.max(
-    MIN_BYTES_BETWEEN_GCS,
-    GC_THRESHOLD_RSS_FRACTION * process.memoryUsage.rss(),
-  );
+  bytesUntilNextGc = Math.max(MIN_BYTES_BETWEEN_GCS, GC_THRESHOLD_RSS_FRACTION * process.memoryUsage.rss());
 }

@@ -51,9 +51,9 @@ async function* readTopLevelValues(
   warn: (warning: string) => void,
 ): AsyncGenerator<readonly ImportLine[]> {
   for (
-    let head = await cursor.peek(FORMAT_DETECTION_BYTES);
+    let head = await cursor.skipWhitespaceAndPeek(FORMAT_DETECTION_BYTES);
     head !== "";
-    head = await cursor.peek(FORMAT_DETECTION_BYTES)
+    head = await cursor.skipWhitespaceAndPeek(FORMAT_DETECTION_BYTES)
   ) {
     if (head.startsWith("[")) yield* readArray(cursor, "");
     else if (ETCD_RESPONSE_START_PATTERN.test(head)) yield* readEtcdResponse(cursor, warn);

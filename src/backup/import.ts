@@ -55,7 +55,7 @@ export async function importLines(
   const errors: unknown[] = [];
   const put = async (lines: readonly ImportLine[], isPlain: boolean): Promise<void> => {
     try {
-      await retryWhileOverloaded(() => putLines(lines, isPlain, clients), timeoutMs);
+      await retryWhileOverloaded(() => importLinesAtomically(lines, isPlain, clients), timeoutMs);
       onImported((imported += lines.length));
     } catch (error) {
       const [first, second] = lines;
@@ -139,7 +139,7 @@ async function retryWhileOverloaded(call: () => Promise<void>, timeoutMs: number
 }
 
 /** Writes lines with the same TTL atomically. A single line is sent as a plain Put, so only Put's size limit applies to it. */
-async function putLines(
+async function importLinesAtomically(
   lines: readonly ImportLine[],
   isPlain: boolean,
   { etcd, frontend }: Clients,

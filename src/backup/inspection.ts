@@ -8,7 +8,7 @@ import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
-import { decodeStepItems } from "../engine/kv/standby/items.ts";
+import { decodeCopiedVersionsAndLeases } from "../engine/kv/standby/items.ts";
 import type { StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
@@ -19,25 +19,25 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { convertEntry } from "../engine/storage/legacy/format1-entry.ts";
 import { format1FilesInUse, isFormat1LogFile } from "../engine/storage/legacy/format1-names.ts";
 import { hasIncompleteHeader, scanFormat1LogFile } from "../engine/storage/legacy/format1-log-file.ts";
-import { readFormat1Server } from "../engine/storage/legacy/format1-server.ts";
+import { loadFormat1Files } from "../engine/storage/legacy/format1-server.ts";
 import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
 import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
 import { NewerFormatError } from "../engine/storage/refusal.ts";
 import { serverPaths, segmentFileName } from "../engine/storage/server-files.ts";
-import { readServerContent } from "../engine/storage/recovery/server-recovery.ts";
+import { loadServerFiles } from "../engine/storage/recovery/server-recovery.ts";
 import { readStoppedServer } from "../engine/storage/recovery/stopped-server.ts";
-import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
+import { decodeStateFile, type StateFileContent } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
-import { openFilePart, verifyPart } from "../engine/storage/values/segment-reading.ts";
+import { openFileFromOffset, verifyPart } from "../engine/storage/values/segment-reading.ts";
 import { readRequiredFile } from "../engine/storage/recovery/log-recovery.ts";
 
 /** The reason why a file cannot be used. It is serialized to JSON as its message. */
-export class FileFault {
+export class UnusableFileReason {
   readonly message: string;
   readonly code: "damaged" | "newer";
 
-  constructor(message: string, code: FileFault["code"] = "damaged") {
+  constructor(message: string, code: UnusableFileReason["code"] = "damaged") {
     this.message = message;
     this.code = code;
   }
@@ -47,10 +47,10 @@ export class FileFault {
   }
 }
 
-/** Converts a caught RaftKvError to a `FileFault`, and rethrows any other error. */
-export function toFileFault(error: unknown): FileFault {
+/** Converts a caught RaftKvError to a `UnusableFileReason`, and rethrows any other error. */
+export function toUnusableFileReason(error: unknown): UnusableFileReason {
   if (!(error instanceof RaftKvError)) throw error;
-  return new FileFault(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
+  return new UnusableFileReason(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
 }
 
 export interface FileInspection {
@@ -58,11 +58,11 @@ export interface FileInspection {
   /** null if the file is damaged or cannot be read. */
   readonly content: FileContent | null;
   /** Why the file is unusable; null if it is intact. The message begins with the file's path. */
-  readonly damage: FileFault | null;
+  readonly damage: UnusableFileReason | null;
 }
 
 export type FileContent =
-  | { readonly kind: "state"; readonly state: ServerState }
+  | { readonly kind: "state"; readonly state: StateFileContent }
   /** `keys` is null if a segment of a checkpoint is damaged. */
   | {
       readonly kind: "snapshot";
@@ -99,20 +99,20 @@ export interface LogInspection {
   /** The entries before the first damage. */
   readonly entries: readonly InspectedEntry[];
   /** The first damage in the file; null if there is none. The message begins with the file's path. */
-  readonly damage: FileFault | null;
+  readonly damage: UnusableFileReason | null;
 }
 
 /** A prediction of what would happen if the server were started with its current files. */
-export type StartOutcome =
+export type StartupPrediction =
   /** The server would start after these repairs, described in one line each. */
   | { readonly kind: "starts"; readonly repairs: readonly string[] }
-  | { readonly kind: "refuses"; readonly why: FileFault }
+  | { readonly kind: "refuses"; readonly why: UnusableFileReason }
   | { readonly kind: "running" };
 
 export interface ServerInspection {
   readonly serverId: MemberId;
   readonly files: readonly FileInspection[];
-  readonly start: StartOutcome;
+  readonly start: StartupPrediction;
   /**
    * The last log entry that --force-new-cluster would keep. null if the server is running, or if --force-new-cluster
    * would refuse the files.
@@ -142,7 +142,9 @@ export async function inspectServer(
   for (let attempt = 1; ; attempt++) {
     const before = await readState();
     const files = await inspectFiles(fs, stateDir, serverId);
-    const start: StartOutcome = isRunning ? { kind: "running" } : await predictStart(fs, stateDir, serverId);
+    const start: StartupPrediction = isRunning
+      ? { kind: "running" }
+      : await predictServerStartup(fs, stateDir, serverId);
     const lastEntry = isRunning
       ? null
       : await readLastLogPosition(fs, stateDir, serverId).catch(nullIfRaftKvError);
@@ -184,11 +186,13 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
     const add = (entry: Entry): number => entries.push(inspectEntry(entry));
     // Show every write, even a retry of an earlier one. Duplicates cannot be recognized without the earlier log files.
     if (isFormat1LogFile(basename(path)))
-      scanFormat1LogFile(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
+      scanFormat1LogFile(path, bytes, (entry) =>
+        add(convertEntry(entry, { recordUnlessDuplicate: () => true })),
+      );
     else scanLogFile(path, bytes, add);
     return { entries, damage: null };
   } catch (error) {
-    return { entries, damage: toFileFault(error) };
+    return { entries, damage: toUnusableFileReason(error) };
   }
 }
 
@@ -227,7 +231,7 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
  */
 function inspectStandbyStepItems(items: Buffer): readonly object[] {
   try {
-    return Array.from(decodeStepItems(items), (item) => {
+    return Array.from(decodeCopiedVersionsAndLeases(items), (item) => {
       if ("id" in item) return item;
       const { bytes, start, length } = item.value;
       return { ...item, value: bytes.toString("latin1", start, start + length) };
@@ -302,7 +306,7 @@ export async function findCurrentCheckpoint(fs: FileSystem, directory: string): 
 async function readCheckpointInfo(
   fs: FileSystem,
   directory: string,
-  { snapshot, segments: numbers }: ServerState,
+  { snapshot, segments: numbers }: StateFileContent,
 ): Promise<Checkpoint | null> {
   if (snapshot === null || numbers === undefined) return null;
   const path = `${directory}/${snapshot}`;
@@ -350,7 +354,7 @@ export async function inspectSegments(
     for (const kind of SEGMENT_PARTS) {
       const partPath = `${directory}/${segmentFileName(number, kind)}`;
       const file = await inspectFile(partPath, async () => {
-        const part = await openFilePart(fs, partPath, info[kind].size);
+        const part = await openFileFromOffset(fs, partPath, info[kind].size);
         await verifyPart(part, info[kind]).finally(() => part.file.close());
         return { kind, records: info.recordCount, checkedBytes: info[kind].size };
       });
@@ -364,7 +368,7 @@ export async function inspectSegments(
 }
 
 function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
-  // Show a file with an incomplete header as empty. `predictStart` decides whether a crash could have left it that way.
+  // Show a file with an incomplete header as empty. `predictServerStartup` decides whether a crash could have left it that way.
   if (hasIncompleteHeader(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
   const { header, lastPosition } = scanFormat1LogFile(path, bytes, () => {});
   return { kind: "log", firstIndex: header.firstIndex, lastIndex: lastPosition.index };
@@ -374,7 +378,7 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
   try {
     return { path, content: await read(), damage: null };
   } catch (error) {
-    return { path, content: null, damage: toFileFault(error) };
+    return { path, content: null, damage: toUnusableFileReason(error) };
   }
 }
 
@@ -388,15 +392,19 @@ async function readLastLogPosition(
   return lastPosition;
 }
 
-async function predictStart(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<StartOutcome> {
+async function predictServerStartup(
+  fs: FileSystem,
+  stateDir: string,
+  serverId: MemberId,
+): Promise<StartupPrediction> {
   try {
     const files = serverPaths(stateDir, serverId);
-    const old = await readFormat1Server(fs, files, serverId);
-    if (old !== null) return { kind: "starts", repairs: old.repairMessages };
-    const { repairMessages, segments } = await readServerContent(fs, files, serverId);
+    const old = await loadFormat1Files(fs, files, serverId);
+    if (old !== null) return { kind: "starts", repairs: old.descriptionsOfRepairs };
+    const { descriptionsOfRepairs, segments } = await loadServerFiles(fs, files, serverId);
     await closeSegments(segments);
-    return { kind: "starts", repairs: repairMessages };
+    return { kind: "starts", repairs: descriptionsOfRepairs };
   } catch (error) {
-    return { kind: "refuses", why: toFileFault(error) };
+    return { kind: "refuses", why: toUnusableFileReason(error) };
   }
 }

@@ -12,14 +12,14 @@ export class JsonCursor {
   /** The nesting depth within the value that is being read. */
   #depth = 0;
   #isInString = false;
-  #isEscaped = false;
+  #isNextByteEscaped = false;
 
   constructor(chunks: AsyncIterable<Uint8Array>) {
     this.#chunks = chunks[Symbol.asyncIterator]();
   }
 
   /** Skips white space, and returns the next `count` bytes as Latin-1 without consuming them; fewer at the end. */
-  async peek(count: number = 1): Promise<string> {
+  async skipWhitespaceAndPeek(count: number = 1): Promise<string> {
     do {
       for (; /[ \t\r\n]/.test(String.fromCharCode(this.#bytes[this.#offset] ?? 0)); this.#offset += 1) {
         if (this.#bytes[this.#offset] === NEWLINE) this.#lineNumber += 1;
@@ -30,7 +30,7 @@ export class JsonCursor {
 
   /** Consumes the next character if it is `character`. */
   async consumeIfNext(character: string): Promise<boolean> {
-    if ((await this.peek()) !== character) return false;
+    if ((await this.skipWhitespaceAndPeek()) !== character) return false;
     this.#offset += 1;
     return true;
   }
@@ -39,13 +39,13 @@ export class JsonCursor {
   async expect(...characters: readonly string[]): Promise<string> {
     for (const character of characters) if (await this.consumeIfNext(character)) return character;
     const expected = characters.map((character) => `"${character}"`).join(" or ");
-    const what = (await this.peek()) === "" ? "the file ends too early" : "it is not JSON";
+    const what = (await this.skipWhitespaceAndPeek()) === "" ? "the file ends too early" : "it is not JSON";
     throw new LineError({ number: this.#lineNumber }, `${what}: expected ${expected}`);
   }
 
   /** Consumes and parses the next value. Returns the value and its location in the file. Rejects with LineError. */
   async readValue(path?: string): Promise<{ readonly value: unknown; readonly place: RecordLocation }> {
-    await this.peek();
+    await this.skipWhitespaceAndPeek();
     const place = { number: this.#lineNumber, ...(path === undefined ? {} : { path }) };
     const parts: Buffer[] = [];
     for (let length = 0; ;) {
@@ -71,9 +71,9 @@ export class JsonCursor {
       if (isTopLevel && (closes || byte === COMMA || byte === SPACE || byte === NEWLINE)) return true;
       this.#offset += 1;
       if (byte === NEWLINE) this.#lineNumber += 1;
-      if (this.#isEscaped) this.#isEscaped = false;
+      if (this.#isNextByteEscaped) this.#isNextByteEscaped = false;
       else if (byte === QUOTE) this.#isInString = !this.#isInString;
-      else if (this.#isInString) this.#isEscaped = byte === BACKSLASH;
+      else if (this.#isInString) this.#isNextByteEscaped = byte === BACKSLASH;
       else if (byte === OPEN_ARRAY || byte === OPEN_OBJECT) this.#depth += 1;
       else if (closes) this.#depth -= 1;
       if ((closes || byte === QUOTE) && this.#depth === 0 && !this.#isInString) return true;

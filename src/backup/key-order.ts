@@ -1,6 +1,6 @@
 /** An external merge sort by key, for more items than fit in memory. */
 import type { ByteString } from "../base/byte-string.ts";
-import type { BatchFile } from "./batch-file.ts";
+import type { SpillFile } from "./batch-file.ts";
 
 interface Keyed {
   readonly key: ByteString;
@@ -21,17 +21,17 @@ const ITEM_OVERHEAD_BYTES = 128;
  */
 export async function* sortKeepingLastDuplicate<Item extends Keyed>(
   pages: Pages<Item>,
-  file: BatchFile<Item>,
+  file: SpillFile<Item>,
   runBytes: number = SORT_RUN_BYTES,
 ): AsyncGenerator<readonly Item[]> {
   const runs: Pages<Item>[] = [];
   const items = new Map<ByteString, Item>();
   let bytes = 0;
   const writeRun = async (): Promise<void> => {
-    const start = file.size;
+    const start = file.sizeBytes;
     const sorted = Array.from(items.values()).toSorted((a, b) => (a.key < b.key ? -1 : 1));
     for (const page of splitIntoPages(sorted)) await file.append(page);
-    runs.push(file.batches(start, file.size));
+    runs.push(file.batches(start, file.sizeBytes));
     items.clear();
     bytes = 0;
   };
@@ -75,10 +75,10 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
   for (;;) {
     if (earlier.needsPage) await earlier.loadPageIfNeeded();
     if (later.needsPage) await later.loadPageIfNeeded();
-    const next = peekLowerKey(later, earlier);
+    const next = peekItemWithLowerKey(later, earlier);
     if (next === undefined) break;
-    earlier.takeIfKey(next.key);
-    later.takeIfKey(next.key);
+    earlier.takeHeadIfKeyEquals(next.key);
+    later.takeHeadIfKeyEquals(next.key);
     page.push(next);
     bytes += estimateItemBytes(next);
     if (bytes < PAGE_BYTES) continue;
@@ -90,7 +90,7 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
 }
 
 /** Returns the current item of the cursor with the lower key. `left` wins a tie. Returns undefined if both cursors have ended. */
-export function peekLowerKey<Item extends Keyed>(
+export function peekItemWithLowerKey<Item extends Keyed>(
   { head: left }: KeyCursor<Item>,
   { head: right }: KeyCursor<Item>,
 ): Item | undefined {
@@ -125,7 +125,7 @@ export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
   }
 
   /** Consumes and returns the cursor's current item if it has this key. Otherwise returns null. */
-  takeIfKey(key: ByteString): Item | null {
+  takeHeadIfKeyEquals(key: ByteString): Item | null {
     const { head } = this;
     if (head?.key !== key) return null;
     this.#indexInPage += 1;

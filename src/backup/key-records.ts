@@ -17,7 +17,7 @@ export interface StreamedKeyRecord {
  * Parses a segment's keys file, and yields one batch of records per chunk. If a key or value is longer than
  * `maxFieldBytes`, yields all earlier records and then throws RaftKvError "corruption".
  */
-export async function* keyRecords(
+export async function* parseSegmentKeysFile(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
   maxFieldBytes: number = Infinity,
@@ -43,6 +43,6 @@ export async function* keyRecords(
   }
 }
 
-export function isDeadRecord({ deadBitmap }: SegmentInfo, record: number): boolean {
-  return ((deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
+export function isDeadRecord({ deadRecordBitmap }: SegmentInfo, record: number): boolean {
+  return ((deadRecordBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
 }

@@ -19,7 +19,7 @@ const LEADER_POLL_INTERVAL_MS = 200;
 const LEADER_WAIT_MS = 3000;
 
 /** A snapshot that a server took on request. */
-export interface LeaderSnapshot extends Disposable {
+export interface DownloadableSnapshot extends Disposable {
   /** The leader's id. If the cluster has no leader, the id of the server that took the snapshot. */
   readonly serverId: number;
   /** Whether the snapshot holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
@@ -43,7 +43,7 @@ export async function takeLeaderSnapshot(
   frontend: FrontendClient,
   timeoutMs: number,
   needsLeader: boolean = true,
-): Promise<LeaderSnapshot> {
+): Promise<DownloadableSnapshot> {
   const leaderlessMs = needsLeader ? Infinity : performance.now() + Math.min(LEADER_WAIT_MS, timeoutMs / 2);
   const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
@@ -89,7 +89,7 @@ export async function requestSnapshotFromServer(
   { id, address }: Pick<MemberStatus, "id" | "address">,
   request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
   timeoutMs: number,
-): Promise<LeaderSnapshot | null> {
+): Promise<DownloadableSnapshot | null> {
   const server = new RpcClient("KeyValueStore", address, dialer);
   const close = () => server.close();
   try {

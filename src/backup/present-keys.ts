@@ -13,15 +13,15 @@ import { isFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts"
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
   verifiedChunks,
-  openFilePart,
-  spoolFileOf,
-  type FilePart,
+  openFileFromOffset,
+  backingFileReaderOf,
+  type FileFromOffset,
 } from "../engine/storage/values/segment-reading.ts";
 import { readBackupCheckpoint, readBackupFile } from "./backup-file.ts";
-import { BatchFile } from "./batch-file.ts";
+import { SpillFile } from "./batch-file.ts";
 import { collectGarbageIfDue } from "./garbage.ts";
 import { sortKeepingLastDuplicate } from "./key-order.ts";
-import { isDeadRecord, keyRecords } from "./key-records.ts";
+import { isDeadRecord, parseSegmentKeysFile } from "./key-records.ts";
 
 export interface LiveSnapshotKey {
   readonly key: ByteString;
@@ -30,7 +30,7 @@ export interface LiveSnapshotKey {
   readonly value: ByteString;
 }
 
-export interface LiveKeyReader extends AsyncDisposable {
+export interface SnapshotKeyReader extends AsyncDisposable {
   /** The snapshot's metadata. Its store has the leases, but may lack the keys. */
   readonly snapshotMetadata: SnapshotContent;
   /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
@@ -53,22 +53,22 @@ const KEYS_READ_CHUNK_BYTES = 64 * 1024;
  * Opens a snapshot file for reading its current keys, which are sorted in a temporary file in `directory`. Rejects like
  * `readBackupFile`.
  */
-export async function openLiveKeyReader(
+export async function openSnapshotKeyReader(
   fs: FileSystem,
   path: string,
   directory: string,
-): Promise<LiveKeyReader> {
+): Promise<SnapshotKeyReader> {
   const content = (await isFormat1Snapshot(fs, path)) ? null : await readBackupCheckpoint(fs, path);
   if (content === null || content.segmentList === null) return openWithInMemoryIndex(fs, path);
   const { segments } = content.segmentList;
-  const whole = await openFilePart(fs, path, content.info.totalBytes);
+  const whole = await openFileFromOffset(fs, path, content.info.totalBytes);
   return {
     snapshotMetadata: content,
     async *pages(range) {
       const all = readValueLocations({ ...whole, start: content.fileSizeAndChecksum.size }, segments, range);
       let isSorted = false;
       try {
-        await using file = await BatchFile.create<ValueLocation>(directory);
+        await using file = await SpillFile.create<ValueLocation>(directory);
         for await (const page of sortKeepingLastDuplicate(all, file)) {
           isSorted = true;
           yield liveKeysAtLocations(whole, page);
@@ -86,7 +86,7 @@ export async function openLiveKeyReader(
 }
 
 /** Counts the keys without reading values. Rejects with RaftKvError. */
-export async function countLiveKeys(keys: LiveKeyReader): Promise<number> {
+export async function countLiveKeys(keys: SnapshotKeyReader): Promise<number> {
   let count = 0;
   for await (const page of keys.pages(FULL_KEY_RANGE)) for (const _ of page) count += 1;
   return count;
@@ -96,7 +96,7 @@ export async function countLiveKeys(keys: LiveKeyReader): Promise<number> {
  * Loads a snapshot with a full in-memory index. This is the only way to read snapshots from early releases, which have
  * no segments.
  */
-async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<LiveKeyReader> {
+async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<SnapshotKeyReader> {
   const backup = await readBackupFile(fs, path);
   const { store } = backup.state;
   return {
@@ -108,7 +108,7 @@ async function openWithInMemoryIndex(fs: FileSystem, path: string): Promise<Live
 
 /** Yields the file location of each version of the keys in `range`. The versions of a key come in revision order. */
 async function* readValueLocations(
-  first: FilePart,
+  first: FileFromOffset,
   segments: readonly SegmentInfo[],
   range: KeyRange,
 ): AsyncGenerator<readonly ValueLocation[]> {
@@ -118,7 +118,7 @@ async function* readValueLocations(
     const chunks = verifiedChunks({ ...first, start }, info.keys, KEYS_READ_CHUNK_BYTES);
     let offset = start + info.keys.size;
     let record = 0;
-    for await (const records of keyRecords(first.path, chunks)) {
+    for await (const records of parseSegmentKeysFile(first.path, chunks)) {
       const page: ValueLocation[] = [];
       for (const { header, key } of records) {
         const { lease, version, valueLength: length, valueChecksum: checksum } = header;
@@ -136,10 +136,10 @@ async function* readValueLocations(
 }
 
 function* liveKeysAtLocations(
-  whole: FilePart,
+  whole: FileFromOffset,
   locations: readonly ValueLocation[],
 ): Generator<LiveSnapshotKey> {
-  const file = spoolFileOf(whole);
+  const file = backingFileReaderOf(whole);
   for (const { key, lease, offset, length, checksum } of locations) {
     if (offset === null) continue;
     yield {

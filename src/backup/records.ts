@@ -9,11 +9,11 @@
 import type { ByteString } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesFromBase64, bytesFromJson } from "../base/json-bytes.ts";
-import type { Write } from "../engine/kv/commands/command.ts";
+import type { KeyValueToPut } from "../engine/kv/commands/command.ts";
 import { describeFormatMismatch } from "../engine/storage/refusal.ts";
-import { printable } from "../base/observability/printable.ts";
+import { escapeUnprintable } from "../base/observability/printable.ts";
 
-export interface KeyValueRecord extends Write {
+export interface KeyValueRecord extends KeyValueToPut {
   /** The lease's TTL in seconds; null if the key has no lease. */
   readonly ttl: number | null;
   /**
@@ -63,7 +63,7 @@ export function parseRecordJson(bytes: Uint8Array, place: RecordLocation): unkno
     return text.trim() === "" ? undefined : JSON.parse(text);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw new LineError(place, "it is not UTF-8 text");
-    const cause = printable(error.message.replace(/^JSON Parse error: /, ""));
+    const cause = escapeUnprintable(error.message.replace(/^JSON Parse error: /, ""));
     throw new LineError(place, `it is not JSON: ${truncateForMessage(cause)}`);
   }
 }

@@ -3,7 +3,7 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import type { ImportProgressCallback } from "../etcd-files/import.ts";
 import { openArchivedState } from "./archive/archived-state.ts";
-import type { ArchivePoint } from "./archive/choice.ts";
+import type { RestoreTargetPoint } from "./archive/choice.ts";
 import type { ArchivePosition } from "./archive/layout.ts";
 import type { ArchiveReadContext } from "./archive/replay.ts";
 import { bumpRevision, readBackupAndBumpRevision } from "./backup-file.ts";
@@ -20,14 +20,14 @@ export interface ArchiveSource {
   /** The value of --from-cluster, which selects one of the archive's clusters; null to choose automatically. */
   readonly clusterId: string | null;
   /** The point to restore; null for the latest state. */
-  readonly point: ArchivePoint | null;
+  readonly point: RestoreTargetPoint | null;
 }
 
 export interface RestoreSource extends AsyncDisposable {
   readonly info: Pick<SnapshotInfo, "position">;
   readonly state: KvState;
   /** Identifies the restored state. Members that restore the same state compute the same identity. */
-  readonly stateIdentity: string;
+  readonly restoredStateId: string;
   /** The archive position that was restored, before --bump-revision is applied; null for a snapshot file. */
   readonly archived: (ArchivePosition & { readonly clusterId: string }) | null;
   readonly warnings: readonly string[];
@@ -42,7 +42,7 @@ export async function openSnapshotSource(
 ): Promise<RestoreSource> {
   const backup = await readBackupAndBumpRevision(fs, path, bump, progress);
   const name = `snapshot ${backup.info.position.index}/${backup.info.checksum}`;
-  return { ...backup, stateIdentity: name, archived: null, warnings: [] };
+  return { ...backup, restoredStateId: name, archived: null, warnings: [] };
 }
 
 /** Restores a point of an archive, and adds `bump` to its revision. Rejects with RaftKvError. */
@@ -56,7 +56,7 @@ export async function openArchiveSource(
   const source = {
     info: { position: replay.header.position },
     state: replay.machine.state,
-    stateIdentity: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
+    restoredStateId: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
     archived,
     warnings,
     [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose](),

@@ -17,7 +17,7 @@ export function unreachable(value: never): never {
 }
 
 /** Asserts that `value` is neither null nor undefined, and returns it. */
-export function defined<T>(value: T, message: string): NonNullable<T> {
+export function requireDefined<T>(value: T, message: string): NonNullable<T> {
   assert(value !== undefined && value !== null, message);
   return value;
 }

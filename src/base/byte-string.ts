@@ -1,4 +1,4 @@
-import { decodeText, isWtf8 } from "./text.ts";
+import { decodeWtf8, isWtf8 } from "./text.ts";
 
 /**
  * Bytes as a string with one character for each byte, from U+0000 to U+00FF. Unlike a buffer, it can be the key of a Map,
@@ -16,7 +16,7 @@ export function isUtf8ByteString(bytes: ByteString): boolean {
 
 /** Returns null if the bytes are not valid UTF-8. */
 export function decodeUtf8OrNull(bytes: ByteString): string | null {
-  return NOT_ASCII.test(bytes) ? decodeText(Buffer.from(bytes, "latin1")) : bytes;
+  return NOT_ASCII.test(bytes) ? decodeWtf8(Buffer.from(bytes, "latin1")) : bytes;
 }
 
 /**

@@ -3,7 +3,7 @@
  * bytes become an object, such as {"base64":"/w=="}.
  */
 import { decodeUtf8OrNull, type ByteString } from "./byte-string.ts";
-import { encodeText } from "./text.ts";
+import { encodeWtf8 } from "./text.ts";
 
 export type JsonBytes = string | { readonly base64: string };
 
@@ -16,7 +16,7 @@ export function bytesToJson(bytes: ByteString): JsonBytes {
 
 /** Returns null for anything that is not of type JsonBytes. */
 export function bytesFromJson(value: unknown): ByteString | null {
-  if (typeof value === "string") return encodeText(value).toString("latin1");
+  if (typeof value === "string") return encodeWtf8(value).toString("latin1");
   const { base64, ...others } = Object(value) as Readonly<Record<string, unknown>>;
   return typeof base64 === "string" && Object.keys(others).length === 0 ? bytesFromBase64(base64) : null;
 }
@@ -28,7 +28,7 @@ export function bytesFromBase64(text: string): ByteString | null {
 }
 
 /** Returns null if the text is not JSON. */
-export function jsonOrNull(text: string): unknown {
+export function parseJsonOrNull(text: string): unknown {
   try {
     return JSON.parse(text);
   } catch {

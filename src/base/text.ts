@@ -10,7 +10,7 @@ import { isUtf8 } from "node:buffer";
 
 const strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-export function encodeText(text: string): Buffer {
+export function encodeWtf8(text: string): Buffer {
   if (text.isWellFormed()) return Buffer.from(text, "utf8");
   const bytes: number[] = [];
   for (const character of text) {
@@ -41,15 +41,15 @@ export function isWtf8(bytes: Uint8Array): boolean {
  * Decodes the bytes from `start` to `end`, or returns null if they are not valid WTF-8. The string is a copy, so the
  * buffer may be reused.
  */
-export function decodeTextAt(bytes: Buffer, start: number, end: number): string | null {
+export function decodeWtf8At(bytes: Buffer, start: number, end: number): string | null {
   // `toString` is twice as fast as the strict decoder, but turns invalid bytes into U+FFFD. The strict decoder is
   // therefore used only if the result contains U+FFFD.
   const text = bytes.toString("utf8", start, end);
-  return text.includes("\ufffd") ? decodeText(bytes.subarray(start, end)) : text;
+  return text.includes("\ufffd") ? decodeWtf8(bytes.subarray(start, end)) : text;
 }
 
 /** Decodes WTF-8, or returns null if the bytes are invalid. The string is a copy, so the buffer may be reused. */
-export function decodeText(bytes: Uint8Array): string | null {
+export function decodeWtf8(bytes: Uint8Array): string | null {
   try {
     return strictDecoder.decode(bytes);
   } catch {
@@ -77,7 +77,7 @@ function decodeWithSurrogates(bytes: Uint8Array): string | null {
     return null;
   }
   // Refuse a pair of surrogates that were encoded separately: otherwise one string would have two encodings.
-  return encodeText(text).equals(bytes) ? text : null;
+  return encodeWtf8(text).equals(bytes) ? text : null;
 }
 
 /** Returns the surrogate that is encoded at `at`, or null. */

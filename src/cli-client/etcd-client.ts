@@ -1,6 +1,6 @@
 import { RaftKvError } from "../base/errors.ts";
 import { findErrorStatus, isUnimplemented } from "../client-core/classify.ts";
-import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
+import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../net/dialer.ts";
 import { STATUS } from "../net/grpc/status.ts";
 import { rpcByName, RPCS } from "../client-core/rpcs.ts";
 import { fetchLoggedInUser } from "./frontend-client.ts";
@@ -61,7 +61,7 @@ export class EtcdClient implements Disposable {
   constructor(
     addresses: string | readonly string[],
     timeoutMs: number,
-    dialer: Dialer = PLAIN_DIALER,
+    dialer: Dialer = ANONYMOUS_PLAINTEXT_DIALER,
     maxResponseBytes?: number,
   ) {
     this.#connection = new FrontendConnection(addresses, timeoutMs, dialer, maxResponseBytes);

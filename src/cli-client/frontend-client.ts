@@ -1,8 +1,8 @@
 import type { ServiceDefinition } from "@grpc/grpc-js";
 import type { PackageDefinition } from "@grpc/proto-loader";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
-import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
+import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../net/dialer.ts";
 import { schema } from "../net/wire/definition.ts";
 import { errorCodeFromWire } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
@@ -43,7 +43,7 @@ export class FrontendClient implements Disposable {
   readonly #connection: FrontendConnection;
 
   /** `address` is "host:port". `timeoutMs` limits each call. */
-  constructor(address: string, timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
+  constructor(address: string, timeoutMs: number, dialer: Dialer = ANONYMOUS_PLAINTEXT_DIALER) {
     this.address = address;
     this.dialer = dialer;
     this.#connection = new FrontendConnection(address, timeoutMs, dialer);
@@ -56,7 +56,7 @@ export class FrontendClient implements Disposable {
     timeoutMs?: number,
   ): Promise<ResponseOf<"FrontEnd", M>> {
     const reply = await this.#connection.call(
-      defined(frontEndServiceDefinition()[method], `no RPC FrontEnd.${method}`),
+      requireDefined(frontEndServiceDefinition()[method], `no RPC FrontEnd.${method}`),
       request,
       timeoutMs,
     );

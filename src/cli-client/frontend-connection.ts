@@ -23,7 +23,7 @@ import { isReadOnlyTxnRequest } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
 /** The paths of methods that change nothing, so that a failure never leaves their outcome unknown. */
-const READ_ONLY_RPC_PATHS = methodPathsWhere(
+const SAFE_TO_RETRY_RPC_PATHS = methodPathsWhere(
   ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
 );
 
@@ -58,7 +58,7 @@ export class FrontendConnection implements Disposable {
   #lastDialedAddress = "";
   /** Chooses the endpoint for calls that are never retried. It is created on first use, because creating it loads grpc-js. */
   #endpointPicker: EndpointPicker | null = null;
-  #failover: FailoverConnection | null = null;
+  #failoverConnection: FailoverConnection | null = null;
 
   /**
    * Addresses are "host:port", and are tried in their order. `timeoutMs` limits each call, unless the call has its own limit. A response
@@ -90,7 +90,7 @@ export class FrontendConnection implements Disposable {
     const budget = { deadline: performance.now() + timeoutMs };
     const repetition = this.#addresses.length > 1 ? retryModeOf(rpc.path, request) : null;
     if (repetition !== null) {
-      const answer = this.failoverConnection(null)[repetition](rpc, request, budget);
+      const answer = this.getFailoverConnection(null)[repetition](rpc, request, budget);
       return answer.catch((error: unknown) => this.rethrowAsRaftKvError(error));
     }
     const attempt = await (await this.connect(timeoutMs, rpc.path)).send(rpc, request, budget);
@@ -134,8 +134,8 @@ export class FrontendConnection implements Disposable {
    * Returns a connection that retries at the next address when a member fails. If a member refuses the dialer's auth
    * token, the connection logs in again with the account `login`.
    */
-  failoverConnection(login: FailoverSettings["account"], needsLeader = true): FailoverConnection {
-    return (this.#failover ??= new FailoverConnection({
+  getFailoverConnection(login: FailoverSettings["account"], needsLeader = true): FailoverConnection {
+    return (this.#failoverConnection ??= new FailoverConnection({
       ...this.#dialSettings(needsLeader ? { hasleader: "true" } : {}),
       addresses: this.#addresses,
       firstAddressIndex: 0,
@@ -144,7 +144,7 @@ export class FrontendConnection implements Disposable {
     }));
   }
 
-  /** Converts a KvError from a call through `failoverConnection()` to a RaftKvError, and throws the result. */
+  /** Converts a KvError from a call through `getFailoverConnection()` to a RaftKvError, and throws the result. */
   rethrowAsRaftKvError(error: unknown): never {
     if (!(error instanceof KvError)) throw error;
     const { code, message, cause } = error;
@@ -160,7 +160,7 @@ export class FrontendConnection implements Disposable {
 
   [Symbol.dispose](): void {
     this.#endpointPicker?.lastChosen?.abandon();
-    this.#failover?.close();
+    this.#failoverConnection?.close();
   }
 
   #explainDialFailures(failures: readonly DialFailure[], path: string | null): RaftKvError {
@@ -213,7 +213,7 @@ export class FrontendConnection implements Disposable {
     if (reason === "invalidToken") {
       return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
     }
-    const changesNothing = path === null || READ_ONLY_RPC_PATHS.has(path);
+    const changesNothing = path === null || SAFE_TO_RETRY_RPC_PATHS.has(path);
     if (reason === "notProposed" && (changesNothing || !mayHaveApplied(error))) {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }

@@ -33,9 +33,9 @@ export function openChannel(
   maxResponseBytes: number = MAX_MESSAGE_BYTES,
 ): Channel {
   return new SocketChannel(grpcJs(), localhostToIpv4(address), {
-    lookUp: resolveHostName,
-    previousDialCount: round,
-    tlsHandshake: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
+    resolveHostToIps: resolveHostName,
+    earlierDialsToAddress: round,
+    performTlsHandshake: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
     options: {
       "grpc.max_receive_message_length": maxResponseBytes,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,

@@ -2,14 +2,14 @@
 import type {
   ChangesPage,
   ChangesQuery,
-  RevisionTime,
+  RevisionTimeLookupResult,
   RevisionTimeQuery,
 } from "../engine/kv/history/history-types.ts";
-import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
+import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../net/dialer.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../net/wire/history-codec.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
-const UPGRADE_PURPOSE_TEXT = "to show its history";
+const REASON_TO_UPGRADE_TEXT = "to show its history";
 
 /** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface HistoryCalls {
@@ -18,22 +18,26 @@ export interface HistoryCalls {
    * or if the query names a future revision.
    */
   changes(query: ChangesQuery): Promise<ChangesPage>;
-  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime>;
+  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult>;
 }
 
 export class HistoryClient implements HistoryCalls, Disposable {
   readonly #connection: FrontendConnection;
 
-  constructor(addresses: string | readonly string[], timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
+  constructor(
+    addresses: string | readonly string[],
+    timeoutMs: number,
+    dialer: Dialer = ANONYMOUS_PLAINTEXT_DIALER,
+  ) {
     this.#connection = new FrontendConnection(addresses, timeoutMs, dialer);
   }
 
   changes(query: ChangesQuery): Promise<ChangesPage> {
-    return this.#connection.callOrAdviseUpgrade(HISTORY_CHANGES_RPC, query, UPGRADE_PURPOSE_TEXT);
+    return this.#connection.callOrAdviseUpgrade(HISTORY_CHANGES_RPC, query, REASON_TO_UPGRADE_TEXT);
   }
 
-  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
-    return this.#connection.callOrAdviseUpgrade(REVISION_TIME_RPC, query, UPGRADE_PURPOSE_TEXT);
+  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult> {
+    return this.#connection.callOrAdviseUpgrade(REVISION_TIME_RPC, query, REASON_TO_UPGRADE_TEXT);
   }
 
   [Symbol.dispose](): void {

@@ -5,7 +5,7 @@ import { fetchBodyOrEmpty } from "../net/dialing/http-fetch.ts";
  * Resolves to the reason why the member at `address` is not serving yet; null if it reports none. The request uses
  * HTTP, because a member, like etcd, leaves gRPC calls unanswered until its cluster exists.
  */
-export async function fetchNotServingReason(
+export async function askWhyMemberIsNotServing(
   address: string,
   tlsFiles: TlsFiles | null,
 ): Promise<string | null> {

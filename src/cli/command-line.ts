@@ -50,7 +50,7 @@ import {
   type CommandGroups,
 } from "./shared/help.ts";
 import { successResult, UsageError, type CliResult } from "./shared/result.ts";
-import { simulateWorkerCommand } from "./commands/simulate/simulate-worker.ts";
+import { simulationWorkerCommand } from "./commands/simulate/simulate-worker.ts";
 import { simulateCommand } from "./commands/simulate/simulate.ts";
 import { snapshotRestoreCommand, snapshotSaveCommand } from "./commands/files/snapshot.ts";
 import { startServerCommand } from "./commands/cluster/start-server.ts";
@@ -161,7 +161,7 @@ const MOST_USED_COMMANDS: readonly CliCommand[] = [
 
 const ALL_COMMANDS: readonly CliCommand[] = [
   ...Object.values(COMMAND_GROUPS).flat(),
-  simulateWorkerCommand,
+  simulationWorkerCommand,
   backupTestRestoreCommand,
   chartSecretsCommand,
 ];

@@ -70,7 +70,10 @@ export function linkedAbortController(...signals: readonly (AbortSignal | undefi
 }
 
 /** Settles as `work` does, or resolves to undefined if the budget's deadline passes or its signal aborts first. */
-export function withinBudget<Result>(work: Promise<Result>, budget: TimeBudget): Promise<Result | undefined> {
+export function raceAgainstDeadline<Result>(
+  work: Promise<Result>,
+  budget: TimeBudget,
+): Promise<Result | undefined> {
   let [timer, forget]: [ReturnType<typeof setTimeout>?, (() => void)?] = [];
   return new Promise<Result | undefined>((resolve, reject) => {
     timer = setTimeout(() => resolve(undefined), Math.ceil(timeLeftMs(budget)));
@@ -84,5 +87,8 @@ export function withinBudget<Result>(work: Promise<Result>, budget: TimeBudget):
 
 /** Resolves after `ms`, or earlier if the deadline passes or the signal aborts. */
 export async function sleep(ms: number, { deadline = Infinity, signal }: Partial<TimeBudget>): Promise<void> {
-  await withinBudget(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
+  await raceAgainstDeadline(new Promise(() => {}), {
+    deadline: Math.min(deadline, performance.now() + ms),
+    signal,
+  });
 }

@@ -3,14 +3,14 @@
  * and resends the request.
  */
 import type { Authenticate, Login } from "./login.ts";
-import { isPermissionDenied, hasErrorName, type ErrorClass } from "./classify.ts";
+import { isPermissionDenied, hasErrorName, type ErrorClassification } from "./classify.ts";
 
 const MAX_LOGINS_PER_CALL = 3;
 
 interface FailedAttempt {
   /** The error to throw to the caller. The gRPC status is in its chain of causes. */
   readonly error: Error;
-  readonly remedy: ErrorClass["remedy"];
+  readonly remedy: ErrorClassification["remedy"];
 }
 
 /** The transport-specific steps of one call. Each method may end the call by throwing. */

@@ -48,14 +48,14 @@ export interface Channel {
 
 export interface ChannelSettings {
   /** Resolves to the IP addresses of a host. Rejects if it has none. */
-  readonly lookUp: (host: string) => Promise<readonly string[]>;
+  readonly resolveHostToIps: (host: string) => Promise<readonly string[]>;
   /** Makes the TLS handshake, and rejects if the server's certificate is not accepted. null means plaintext. */
-  readonly tlsHandshake: ((plain: Socket) => Promise<Socket>) | null;
+  readonly performTlsHandshake: ((plain: Socket) => Promise<Socket>) | null;
   /**
    * How many times this address has been dialed before. If the host has several IP addresses, this number selects the
    * one to try first.
    */
-  readonly previousDialCount: number;
+  readonly earlierDialsToAddress: number;
   readonly options?: Grpc.ChannelOptions;
 }
 
@@ -80,13 +80,13 @@ export class SocketChannel implements Channel {
   constructor(grpc: typeof Grpc, address: string, settings: ChannelSettings) {
     this.#settings = settings;
     grpc.experimental.registerResolver(RESOLVER_SCHEME, ChannelResolver);
-    const credentials = credentialsFromConnector(grpc, settings.tlsHandshake !== null, {
+    const credentials = credentialsFromConnector(grpc, settings.performTlsHandshake !== null, {
       waitForReady: async () => {
         if (!this.#mayConnect) throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
-        socket: withByteCount(await this.#registerSocketAndHandshake(plain)),
-        secure: settings.tlsHandshake !== null,
+        socket: withAccurateBytesRead(await this.#registerSocketAndHandshake(plain)),
+        secure: settings.performTlsHandshake !== null,
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
       destroy: (): void => {},
@@ -107,7 +107,7 @@ export class SocketChannel implements Channel {
 
   get tlsAdvice(): string | undefined {
     if (this.#sockets.size === 0 || this.receivedBytes > 0) return undefined;
-    return `check whether the server ${this.#settings.tlsHandshake === null ? "needs" : "uses"} TLS`;
+    return `check whether the server ${this.#settings.performTlsHandshake === null ? "needs" : "uses"} TLS`;
   }
 
   forbidReconnect(): void {
@@ -129,8 +129,8 @@ export class SocketChannel implements Channel {
 
   async #resolve(address: string): Promise<ResolverResult> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
-    const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.previousDialCount).map((host) => {
+    const ips = await this.#settings.resolveHostToIps(hostOf(address));
+    const endpoints = rotateIps(ips, this.#settings.earlierDialsToAddress).map((host) => {
       const connect = new AbortController();
       this.#connectAbortControllers.push(connect);
       // grpc-js passes this address object to `net.connect`. Adding a signal is the only way to cancel a socket that is
@@ -143,9 +143,9 @@ export class SocketChannel implements Channel {
   async #registerSocketAndHandshake(plain: Socket): Promise<Socket> {
     // Socket errors can be ignored here, because grpc-js gets them through its HTTP/2 session.
     this.#sockets.add(plain.on("error", () => {}));
-    if (this.#settings.tlsHandshake === null) return plain;
+    if (this.#settings.performTlsHandshake === null) return plain;
     try {
-      const socket = await this.#settings.tlsHandshake(plain);
+      const socket = await this.#settings.performTlsHandshake(plain);
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
       // In TLS 1.3, the server rejects a client certificate only after the client has finished its handshake. Later
@@ -174,7 +174,7 @@ function rotateIps(ips: readonly string[], round: number): readonly string[] {
  * Wraps a socket so that its `bytesRead` stays correct. Without the wrapper, Bun's HTTP/2 client reads directly from
  * the native handle, which bypasses the counter.
  */
-function withByteCount(socket: Socket): Socket {
+function withAccurateBytesRead(socket: Socket): Socket {
   if (process.versions["bun"] === undefined || socket.destroyed) return socket;
   const stream = new Duplex({
     // No backpressure is needed: HTTP/2 flow control limits what is buffered.

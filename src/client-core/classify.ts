@@ -14,7 +14,7 @@ export interface ErrorStatus {
   readonly name: ErrorName | null;
 }
 
-export interface ErrorClass {
+export interface ErrorClassification {
   readonly code: KvErrorCode;
   /**
    * Whether a failed write took effect:
@@ -23,16 +23,20 @@ export interface ErrorClass {
    * - "unknown": this attempt may have.
    * - "unknownEver": the cluster has lost the result, so even a retry cannot tell.
    */
-  readonly effect: "none" | "noneEver" | "unknown" | "unknownEver";
+  readonly writeEffect: "none" | "noneEver" | "unknown" | "unknownEver";
   /** What may make a retry succeed, or null if a retry is pointless. */
   readonly remedy: "otherMember" | "waiting" | "login" | null;
 }
 
-type ErrorClassTuple = readonly [ErrorClass["code"], ErrorClass["effect"], ErrorClass["remedy"]];
+type ClassificationTuple = readonly [
+  ErrorClassification["code"],
+  ErrorClassification["writeEffect"],
+  ErrorClassification["remedy"],
+];
 
-const CLASS_BY_ERROR_NAME: ReadonlyMap<ErrorName | null, ErrorClassTuple> = new Map<
+const CLASSIFICATION_BY_ERROR_NAME: ReadonlyMap<ErrorName | null, ClassificationTuple> = new Map<
   ErrorName,
-  ErrorClassTuple
+  ClassificationTuple
 >([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
@@ -47,9 +51,9 @@ const CLASS_BY_ERROR_NAME: ReadonlyMap<ErrorName | null, ErrorClassTuple> = new 
   ["denied", ["permissionDenied", "none", null]],
 ]);
 
-const CLASS_BY_REASON: ReadonlyMap<ErrorReason | null, ErrorClassTuple> = new Map<
+const CLASSIFICATION_BY_ERROR_REASON: ReadonlyMap<ErrorReason | null, ClassificationTuple> = new Map<
   ErrorReason,
-  ErrorClassTuple
+  ClassificationTuple
 >([
   ["damaged", ["unavailable", "unknown", "otherMember"]],
   ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
@@ -59,7 +63,7 @@ const CLASS_BY_REASON: ReadonlyMap<ErrorReason | null, ErrorClassTuple> = new Ma
 ]);
 
 /** The statuses which prove that the server refused the call. After any other status, the call may have been served. */
-const CODE_BY_REFUSAL_STATUS: Readonly<Record<number, KvErrorCode>> = {
+const REFUSAL_CODE_BY_GRPC_STATUS: Readonly<Record<number, KvErrorCode>> = {
   [STATUS.invalidArgument]: "invalidArgument",
   [STATUS.outOfRange]: "invalidArgument",
   [STATUS.notFound]: "failedPrecondition",
@@ -73,19 +77,19 @@ const CODE_BY_REFUSAL_STATUS: Readonly<Record<number, KvErrorCode>> = {
  * Classifies a failed attempt. Some errors prove that a write had no effect only if they come from RaftKV rather than
  * etcd. Pass false for `isRaftKv` if the kind of server is unknown.
  */
-export function classify(errorStatus: ErrorStatus, isRaftKv: boolean = false): ErrorClass {
+export function classify(errorStatus: ErrorStatus, isRaftKv: boolean = false): ErrorClassification {
   const [code, effect, remedy] =
-    CLASS_BY_ERROR_NAME.get(errorStatus.name) ??
-    CLASS_BY_REASON.get(errorStatus.reason) ??
+    CLASSIFICATION_BY_ERROR_NAME.get(errorStatus.name) ??
+    CLASSIFICATION_BY_ERROR_REASON.get(errorStatus.reason) ??
     classifyByStatusCode(errorStatus, isRaftKv);
-  return { code, effect, remedy };
+  return { code, writeEffect: effect, remedy };
 }
 
-function classifyByStatusCode({ status, reason }: ErrorStatus, isRaftKv: boolean): ErrorClassTuple {
+function classifyByStatusCode({ status, reason }: ErrorStatus, isRaftKv: boolean): ClassificationTuple {
   // The reason "notProposed" is derived from the message "context deadline exceeded". RaftKV sends that message only
   // for writes that it never proposed. etcd and its proxy also send it for proposed writes, which may still commit.
   if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
-  const refusal = CODE_BY_REFUSAL_STATUS[status];
+  const refusal = REFUSAL_CODE_BY_GRPC_STATUS[status];
   if (refusal !== undefined) return [refusal, reason === "verdict" ? "noneEver" : "none", null];
   if (status === STATUS.dataLoss) return ["dataLoss", "unknown", null];
   if (status !== STATUS.resourceExhausted) return ["unavailable", "unknown", "otherMember"];
@@ -121,8 +125,8 @@ export function classifyOutage({ status, reason }: ErrorStatus): "timeout" | "co
  * which etcd never sends.
  */
 export function mayHaveApplied(error: ServiceError): boolean {
-  const { effect } = classify(errorStatusOf(error), error.metadata.get(REASON_TRAILER).length > 0);
-  return effect === "unknown" || effect === "unknownEver";
+  const { writeEffect } = classify(errorStatusOf(error), error.metadata.get(REASON_TRAILER).length > 0);
+  return writeEffect === "unknown" || writeEffect === "unknownEver";
 }
 
 /** Extracts the status from an error of RaftKV's gRPC client or of grpc-js. */
@@ -144,7 +148,7 @@ export function findErrorStatus(error: unknown): ErrorStatus | null {
   return "metadata" in error ? errorStatusOf(error as ServiceError) : findErrorStatus(error.cause);
 }
 
-export function classifyError(error: unknown): ErrorClass | null {
+export function classifyError(error: unknown): ErrorClassification | null {
   const ending = findErrorStatus(error);
   return ending && classify(ending);
 }

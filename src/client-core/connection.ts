@@ -7,7 +7,7 @@
  * Example: member A commits write 7 at revision 40, and crashes before it answers. The client sends write 7 to member
  * B, which recognises it and answers with revision 40. With etcd, the call would reject with "unknownOutcome".
  */
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { callWithRetries } from "./call.ts";
@@ -19,7 +19,7 @@ import {
   timeLeftMs,
   onAbort,
   sleep,
-  withinBudget,
+  raceAgainstDeadline,
   type TimeBudget,
   linkedAbortController,
   type CallOptions,
@@ -27,7 +27,7 @@ import {
 import { Endpoint, type DialSettings, type Headers } from "./endpoint.ts";
 import { EndpointPicker, PROBE_TIMEOUT_BACKOFF } from "./endpoint-picker.ts";
 import { KvError, hasCode } from "./errors.ts";
-import { toAttemptFailure, otherClusterFailure, type AttemptFailure } from "./failure.ts";
+import { toAttemptFailure, clusterIdMismatchFailure, type AttemptFailure } from "./failure.ts";
 import { ClusterReplacementDetector } from "./replacement.ts";
 import { RPCS, responseRevision } from "./rpcs.ts";
 import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
@@ -38,10 +38,10 @@ const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
  * these bounds. The server delays such a call, and refuses it only when a third of its timeout or 2 s remains. With
  * less time, the refusal could arrive after the deadline, and the client would not know whether the call took effect.
  */
-const OVERLOAD_RETRY_TIME_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 } as const;
+const TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The backoff for polling whether the original cluster is back, after another cluster has replaced it. */
-const OLD_CLUSTER_POLL_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
+const REPLACED_CLUSTER_POLL_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 export interface FailoverSettings extends DialSettings {
@@ -71,7 +71,7 @@ interface CallState {
   /** The time that must remain before the deadline for another attempt to be sent. */
   minTimeLeftToRetryMs: number;
   /** The addresses that answered this call with an unexpected cluster id. */
-  readonly otherClusterAddresses: string[];
+  readonly wrongClusterAddresses: string[];
 }
 
 export class FailoverConnection {
@@ -81,9 +81,10 @@ export class FailoverConnection {
   /** The dial settings, with the login token added to the headers. */
   readonly #dialSettings: DialSettings;
   readonly #login: Login | null;
-  readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.newBudget());
+  readonly #authenticate: Authenticate = (account) =>
+    this.read(RPCS.authenticate, account, this.newTimeBudget());
   readonly #closeController = new AbortController();
-  readonly #writeIds = new WriteIdAllocator();
+  readonly #writeIdAllocator = new WriteIdAllocator();
   readonly #picker: EndpointPicker;
   #inFlightWriteCount = 0;
   #refusesWrites = false;
@@ -94,12 +95,12 @@ export class FailoverConnection {
    * locks are not valid there. The exception is a standby that has taken over from this cluster.
    */
   #clusterId: bigint | undefined;
-  #clusterIdCheckedEndpoint: Endpoint | null = null;
+  #endpointWithVerifiedCluster: Endpoint | null = null;
   readonly #replacementDetector: ClusterReplacementDetector;
   #clusterReplacedController = new AbortController();
-  #newClusterConnection: FailoverConnection | null = null;
-  /** The connection to the first cluster. From it, `#newClusterConnection` links lead to each replacement cluster in turn. */
-  #originalConnection: FailoverConnection = this;
+  #nextClusterConnection: FailoverConnection | null = null;
+  /** The connection to the first cluster. From it, `#nextClusterConnection` links lead to each replacement cluster in turn. */
+  #firstClusterConnection: FailoverConnection = this;
   /** Whether to log in before the next call. Without a token, the call would run as the client certificate's user. */
   #needsLogin = false;
 
@@ -126,18 +127,18 @@ export class FailoverConnection {
   }
 
   /** The connection to the cluster that most recently replaced the original one, or else the original connection. */
-  get latestConnection(): FailoverConnection {
-    let latest = this.#originalConnection;
-    while (latest.#newClusterConnection !== null) latest = latest.#newClusterConnection;
+  get latestClusterConnection(): FailoverConnection {
+    let latest = this.#firstClusterConnection;
+    while (latest.#nextClusterConnection !== null) latest = latest.#nextClusterConnection;
     return latest;
   }
 
   /** The endpoint that calls use now; null if it has failed. */
-  get endpoint(): Endpoint | null {
+  get currentEndpoint(): Endpoint | null {
     return this.#picker.usableEndpoint;
   }
 
-  newBudget(options: CallOptions = {}): TimeBudget {
+  newTimeBudget(options: CallOptions = {}): TimeBudget {
     return newTimeBudget(options, this.#settings.timeoutMs);
   }
 
@@ -159,7 +160,7 @@ export class FailoverConnection {
     if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
     this.#inFlightWriteCount += 1;
     if (this.pendingWatchStarts.size > 0)
-      await withinBudget(Promise.allSettled(this.pendingWatchStarts), budget);
+      await raceAgainstDeadline(Promise.allSettled(this.pendingWatchStarts), budget);
     const write: WriteState = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
       return await this.#call(rpc, request, budget, write);
@@ -171,7 +172,7 @@ export class FailoverConnection {
         { cause },
       );
     } finally {
-      write.id?.finish();
+      write.id?.markWriteFinished();
       if (--this.#inFlightWriteCount === 0) this.#onWritesDrained();
     }
   }
@@ -180,7 +181,7 @@ export class FailoverConnection {
   async drainWrites(budget: TimeBudget): Promise<void> {
     this.#refusesWrites = true;
     if (this.#inFlightWriteCount > 0)
-      await withinBudget(new Promise<void>((resolve) => (this.#onWritesDrained = resolve)), budget);
+      await raceAgainstDeadline(new Promise<void>((resolve) => (this.#onWritesDrained = resolve)), budget);
   }
 
   /** Logs in, for all calls of this connection. Also succeeds if authentication is off. */
@@ -243,16 +244,16 @@ export class FailoverConnection {
     write: WriteState | null,
   ): Promise<Response> {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
-    if (login !== null && this.#needsLogin) await withinBudget(this.logIn(), budget);
+    if (login !== null && this.#needsLogin) await raceAgainstDeadline(this.logIn(), budget);
     const call: CallState = {
       budget,
       login,
       attemptCount: 0,
-      endpoint: this.endpoint,
+      endpoint: this.currentEndpoint,
       sentAtMs: 0,
       lastError: null,
       minTimeLeftToRetryMs: 0,
-      otherClusterAddresses: [],
+      wrongClusterAddresses: [],
     };
     try {
       return await callWithRetries<Response, AttemptFailure>({
@@ -267,7 +268,7 @@ export class FailoverConnection {
           call.attemptCount += 1;
           call.sentAtMs = performance.now();
           const outcome = await this.#attempt(
-            defined(call.endpoint, "a call has an endpoint"),
+            requireDefined(call.endpoint, "a call has an endpoint"),
             rpc,
             request,
             budget,
@@ -276,7 +277,7 @@ export class FailoverConnection {
           if ("error" in outcome) call.lastError = outcome.error;
           return outcome;
         },
-        limitLoginWait: (renewal) => withinBudget(renewal, budget),
+        limitLoginWait: (renewal) => raceAgainstDeadline(renewal, budget),
         retry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
@@ -299,18 +300,20 @@ export class FailoverConnection {
       if (call.attemptCount > 0)
         await sleep(backoffMs(RETRY_BACKOFF, call.attemptCount) * (0.5 + Math.random()), budget);
       if (login?.token === null && login.pendingLogin !== null)
-        await withinBudget(login.pendingLogin, budget);
+        await raceAgainstDeadline(login.pendingLogin, budget);
       if (call.minTimeLeftToRetryMs > 0 && timeLeftMs(budget) < call.minTimeLeftToRetryMs)
         await this.#failAtDeadline(call);
       this.#throwIfAbortedOrLate(budget, call.lastError);
-      if (this.endpoint === null)
-        await withinBudget(this.#picker.openNextEndpoint(this.closed), budget).catch((error: KvError) => {
-          this.#replacementDetector.resetIfNoLeaderError(error);
-          if (call.otherClusterAddresses.length > 0) return;
-          if (error.code === "unauthenticated") throw error;
-          call.lastError = error;
-        });
-      call.endpoint = this.endpoint;
+      if (this.currentEndpoint === null)
+        await raceAgainstDeadline(this.#picker.openNextEndpoint(this.closed), budget).catch(
+          (error: KvError) => {
+            this.#replacementDetector.resetIfErrorMeansNoLeader(error);
+            if (call.wrongClusterAddresses.length > 0) return;
+            if (error.code === "unauthenticated") throw error;
+            call.lastError = error;
+          },
+        );
+      call.endpoint = this.currentEndpoint;
       if (call.endpoint === null) call.attemptCount += 1;
     } while (call.endpoint === null);
   }
@@ -325,20 +328,20 @@ export class FailoverConnection {
 
   /** Prepares a retry, and abandons the endpoint if it has failed. Throws if the call must not be sent again. */
   #prepareRetry(call: CallState, { error, remedy }: AttemptFailure, write: WriteState | null): void {
-    const { budget, otherClusterAddresses } = call;
-    const endpoint = defined(call.endpoint, "a call has an endpoint");
+    const { budget, wrongClusterAddresses } = call;
+    const endpoint = requireDefined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
       // After a replacement, give up once an address has reported another cluster twice. The rest may never respond.
-      if (this.#newClusterConnection !== null && otherClusterAddresses.includes(endpoint.address))
+      if (this.#nextClusterConnection !== null && wrongClusterAddresses.includes(endpoint.address))
         throw error;
-      otherClusterAddresses.push(endpoint.address);
+      wrongClusterAddresses.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => otherClusterAddresses.includes(address))) throw error;
+    if (this.#settings.addresses.every((address) => wrongClusterAddresses.includes(address))) throw error;
     // Throw before the endpoint is abandoned: an expired or aborted call does not show that the member has failed.
     this.#throwIfAbortedOrLate(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF.firstMs) endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
-    const { factor, minMs, maxMs } = OVERLOAD_RETRY_TIME_MARGIN;
+    const { factor, minMs, maxMs } = TIME_NEEDED_FOR_OVERLOAD_RETRY;
     const tookMs = performance.now() - call.sentAtMs;
     call.minTimeLeftToRetryMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
   }
@@ -367,11 +370,11 @@ export class FailoverConnection {
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
-      return { error, effect: "none", remedy: "otherMember" };
+      return { error, writeEffect: "none", remedy: "otherMember" };
     }
     if (write !== null && endpoint.retryScope === undefined) {
       const refusal = await this.#awaitRetryScope(write, endpoint, budget);
-      if (refusal !== null) return { error: refusal, effect: "none", remedy: "otherMember" };
+      if (refusal !== null) return { error: refusal, writeEffect: "none", remedy: "otherMember" };
     }
     const attempt = await endpoint.send(
       rpc,
@@ -385,14 +388,17 @@ export class FailoverConnection {
       return attempt;
     }
     const failure =
-      "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : otherClusterFailure(endpoint.address);
-    this.#replacementDetector.resetIfNoLeaderError(failure.error);
-    if (write !== null && failure.effect !== "none") write.mayHaveApplied = failure.effect !== "noneEver";
-    return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
+      "error" in attempt
+        ? toAttemptFailure(attempt.error, endpoint)
+        : clusterIdMismatchFailure(endpoint.address);
+    this.#replacementDetector.resetIfErrorMeansNoLeader(failure.error);
+    if (write !== null && failure.writeEffect !== "none")
+      write.mayHaveApplied = failure.writeEffect !== "noneEver";
+    return write !== null && failure.writeEffect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
 
   #needsClusterIdCheck(endpoint: Endpoint): boolean {
-    return this.#clusterId !== undefined && endpoint !== this.#clusterIdCheckedEndpoint;
+    return this.#clusterId !== undefined && endpoint !== this.#endpointWithVerifiedCluster;
   }
 
   #verifyClusterId(
@@ -405,13 +411,13 @@ export class FailoverConnection {
     if (clusterId === 0n) return true;
     this.#clusterId ??= clusterId;
     if (
-      endpoint !== this.#clusterIdCheckedEndpoint &&
+      endpoint !== this.#endpointWithVerifiedCluster &&
       endpoint.standbySourceClusterId === this.#clusterId.toString(16)
     )
       this.#clusterId = clusterId;
-    this.#clusterIdCheckedEndpoint = clusterId === this.#clusterId ? endpoint : null;
+    this.#endpointWithVerifiedCluster = clusterId === this.#clusterId ? endpoint : null;
     this.#detectClusterReplacement(endpoint.address, clusterId);
-    return this.#clusterIdCheckedEndpoint !== null;
+    return this.#endpointWithVerifiedCluster !== null;
   }
 
   #detectClusterReplacement(address: string, clusterId: bigint): void {
@@ -419,8 +425,8 @@ export class FailoverConnection {
       this.#replacementDetector.recordOwnClusterAnswer(address);
       this.#closeNewClusterConnection();
     } else if (
-      this.#newClusterConnection === null &&
-      this.#replacementDetector.recordOtherClusterAnswer(address, performance.now())
+      this.#nextClusterConnection === null &&
+      this.#replacementDetector.recordMismatchAndCheckReplaced(address, performance.now())
     ) {
       const successor = new FailoverConnection({
         ...this.#settings,
@@ -428,11 +434,11 @@ export class FailoverConnection {
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
-      successor.#originalConnection = this.#originalConnection;
+      successor.#firstClusterConnection = this.#firstClusterConnection;
       for (const each of this.#replacementDetector.knownMemberAddresses)
         successor.#replacementDetector.recordOwnClusterAnswer(each);
       onAbort(this.closed, () => successor.close());
-      this.#newClusterConnection = successor;
+      this.#nextClusterConnection = successor;
       this.#clusterReplacedController.abort();
       void this.#pollForOldCluster(successor.closed);
     }
@@ -445,7 +451,9 @@ export class FailoverConnection {
   async #pollForOldCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
       // Unlike `sleep`, this timer lets the program exit.
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL_BACKOFF, polls)).unref());
+      await new Promise((resolve) =>
+        setTimeout(resolve, backoffMs(REPLACED_CLUSTER_POLL_BACKOFF, polls)).unref(),
+      );
       if (signal.aborted) return;
       await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
@@ -453,9 +461,9 @@ export class FailoverConnection {
 
   /** Closes all successor connections, because this connection's cluster is back and serves the calls again. */
   #closeNewClusterConnection(): void {
-    const successor = this.#newClusterConnection;
+    const successor = this.#nextClusterConnection;
     if (successor === null) return;
-    this.#newClusterConnection = null;
+    this.#nextClusterConnection = null;
     this.#clusterReplacedController = new AbortController();
     successor.#closeNewClusterConnection();
     successor.#clusterReplacedController.abort();
@@ -464,7 +472,7 @@ export class FailoverConnection {
 
   /** Fetches the endpoint's `retryScope`. Resolves to an error if the write cannot safely be sent there, or else to null. */
   async #awaitRetryScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
-    await withinBudget(endpoint.refreshRetryScope(), budget);
+    await raceAgainstDeadline(endpoint.refreshRetryScope(), budget);
     this.#throwIfAbortedOrLate(budget, null);
     if (!endpoint.isUsable) return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
     if (!write.mayHaveApplied || endpoint.retryScope !== undefined) return null;
@@ -480,7 +488,7 @@ export class FailoverConnection {
       );
     write.retryScope = retryScope;
     if (retryScope === undefined) return { until: this.closed };
-    write.id ??= this.#writeIds.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
+    write.id ??= this.#writeIdAllocator.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
     return { headers: { [RETRY_IDS_HEADER]: write.id.headerValue(write.mayHaveApplied) } };
   }
 
@@ -489,7 +497,7 @@ export class FailoverConnection {
     this.closed.throwIfAborted();
     if (timeLeftMs(budget) >= 1) return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    const code = this.#newClusterConnection === null ? "unavailable" : "clusterChanged";
+    const code = this.#nextClusterConnection === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause,
     });

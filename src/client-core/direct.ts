@@ -2,7 +2,7 @@
  * Calls to one fixed address, over RaftKV's own gRPC client. They use only the dialer's clock, so they also run in the
  * simulator.
  */
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { raftKvErrorOrRethrow, type RaftKvError } from "../base/errors.ts";
 import type { CallEnd, GrpcCallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
 import { ClientStream } from "../net/grpc/client/client-stream.ts";
@@ -47,7 +47,7 @@ interface TransportHooks {
 }
 
 /** Sends each call once, without retries. Failures are converted by `TransportHooks.toCallerError`. */
-export class DirectTransport implements Disposable {
+export class SingleAttemptTransport implements Disposable {
   readonly address: string;
   readonly #client: GrpcClient;
   readonly #hooks: TransportHooks;
@@ -71,7 +71,7 @@ export class DirectTransport implements Disposable {
     const [answer, { error, isUnprocessed }] = await promise;
     this.#inFlightCalls.delete(call);
     if (answer === null)
-      throw this.#hooks.toCallerError(defined(error, "a call has an outcome"), isUnprocessed);
+      throw this.#hooks.toCallerError(requireDefined(error, "a call has an outcome"), isUnprocessed);
     this.#hooks.onBytesReceived(answer.length);
     try {
       return rpc.responseDeserialize(answer);

@@ -61,7 +61,7 @@ export class Endpoint {
   user = "";
   readonly #dialSettings: DialSettings;
   readonly #channel: Channel;
-  readonly #silenceDetector: SilenceDetector;
+  readonly #serverSilenceDetector: SilenceDetector;
   readonly #livenessTimeoutMs: number;
   readonly #inFlightCalls = new Set<InFlightCall>();
   #livenessTimer: ReturnType<typeof setInterval> | undefined;
@@ -77,7 +77,7 @@ export class Endpoint {
     this.#dialSettings = dialing;
     this.#livenessTimeoutMs = probeMs;
     this.#channel = dialing.dial(address, round);
-    this.#silenceDetector = new SilenceDetector(probeMs);
+    this.#serverSilenceDetector = new SilenceDetector(probeMs);
   }
 
   /** Connects without sending a call, and starts no liveness probes. Calls that are never retried use this instead of `open`. */
@@ -166,12 +166,12 @@ export class Endpoint {
       const sent = { message, metadata: this.#toGrpcMetadata(headers), timeoutMs: timeLeftMs(budget) };
       const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget) each();
-        this.#silenceDetector.recordCallEnd(requestBytes);
+        this.#serverSilenceDetector.recordCallEnd(requestBytes);
         if ("response" in attempt) this.#recordAnswer();
         this.#removeCall(open);
         resolve(attempt);
       });
-      this.#silenceDetector.recordCallStart(requestBytes);
+      this.#serverSilenceDetector.recordCallStart(requestBytes);
       // The caller passes `until` for a write that cannot be retried elsewhere. Abandoning the endpoint must not cancel
       // such a write.
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
@@ -220,7 +220,7 @@ export class Endpoint {
 
   #recordAnswer(): void {
     this.#lastAnswerAtMs = performance.now();
-    this.#silenceDetector.recordAnswer();
+    this.#serverSilenceDetector.recordAnswer();
   }
 
   /**
@@ -228,8 +228,8 @@ export class Endpoint {
    * open when the member is paused or the network drops all packets.
    */
   #checkLiveness(): void {
-    this.#silenceDetector.updateSilentTime(this.#channel.receivedBytes);
-    if (this.#isProbing && this.#silenceDetector.hasTimedOut) return this.abandon();
+    this.#serverSilenceDetector.updateSilentTime(this.#channel.receivedBytes);
+    if (this.#isProbing && this.#serverSilenceDetector.hasTimedOut) return this.abandon();
     const nowMs = performance.now();
     const silentMs = nowMs - this.#lastAnswerAtMs;
     if (this.#isProbing || this.#inFlightCalls.size === 0 || silentMs < LIVENESS_CHECK_INTERVAL_MS) return;
@@ -245,7 +245,7 @@ export class Endpoint {
   async #probe(): Promise<void> {
     const sentMs = performance.now();
     this.#isProbing = true;
-    this.#silenceDetector.recordProbeStart();
+    this.#serverSilenceDetector.recordProbeStart();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
     if ("response" in attempt || toAttemptFailure(attempt.error, this).remedy !== "otherMember")

@@ -1,10 +1,10 @@
 /** Converts a failed grpc-js attempt to the KvError that SDK users get. */
 import type { ServiceError } from "@grpc/grpc-js";
-import { classify, errorStatusOf, type ErrorClass } from "./classify.ts";
+import { classify, errorStatusOf, type ErrorClassification } from "./classify.ts";
 import { userFacingErrorText } from "../net/wire/etcd-errors.ts";
 import { KvError } from "./errors.ts";
 
-export interface AttemptFailure extends Omit<ErrorClass, "code"> {
+export interface AttemptFailure extends Omit<ErrorClassification, "code"> {
   readonly error: KvError;
 }
 
@@ -13,10 +13,10 @@ export function toAttemptFailure(
   { address, isRaftKv }: { readonly address: string; readonly isRaftKv: boolean },
 ): AttemptFailure {
   const ending = errorStatusOf(cause);
-  const { code, effect, remedy } = classify(ending, isRaftKv);
+  const { code, writeEffect, remedy } = classify(ending, isRaftKv);
   return {
     error: new KvError(code, `${address}: ${userFacingErrorText(cause.details, ending.reason)}`, { cause }),
-    effect,
+    writeEffect,
     remedy,
   };
 }
@@ -25,7 +25,7 @@ export function toAttemptFailure(
  * Returns the failure for a response with an unexpected cluster id. Writes rarely get it, because an endpoint's cluster
  * id is checked before a write is sent. It happens only if a frontend replaces its cluster after that check.
  */
-export function otherClusterFailure(address: string): AttemptFailure {
+export function clusterIdMismatchFailure(address: string): AttemptFailure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
-  return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
+  return { error: new KvError("clusterChanged", why), writeEffect: "unknownEver", remedy: "otherMember" };
 }

@@ -1,6 +1,6 @@
 /** Holds a user's auth token. Concurrent calls that need a new token share one login. */
 import type { Clock } from "../base/clock.ts";
-import type { Credentials } from "../net/credentials.ts";
+import type { CallCredentialsProvider } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
 /**
@@ -27,7 +27,7 @@ export class Login {
    * Until `untilMs`, a "permission denied" triggers no further login. `refusal` is the last login's error, which is
    * rethrown meanwhile.
    */
-  #loginCooldown: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
+  #cooldownAfterLastLogin: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
 
   /** `accounts` returns the accounts to try, in order. It is called for each login, because a password may have changed. */
   constructor(accounts: () => Promise<readonly Account[]>, clock: Pick<Clock, "nowMs">) {
@@ -49,7 +49,7 @@ export class Login {
    * authentication is disabled, and nothing when it may be enabled. `otherwise` may have root's privileges, which the
    * user must not gain.
    */
-  credentials(otherwise: Credentials): Credentials {
+  credentials(otherwise: CallCredentialsProvider): CallCredentialsProvider {
     return (address) => {
       if (this.#token !== null) return [["token", this.#token]];
       return this.#isAuthOff ? otherwise(address) : [];
@@ -87,17 +87,17 @@ export class Login {
    * "permission denied" if the call uses RaftKV's own API or comes with a client certificate.
    */
   async #logInAfterDenial(authenticate: Authenticate): Promise<boolean> {
-    if (this.#pendingLogin === null && this.#clock.nowMs() < this.#loginCooldown.untilMs) {
-      if (this.#loginCooldown.refusal !== undefined) throw this.#loginCooldown.refusal;
+    if (this.#pendingLogin === null && this.#clock.nowMs() < this.#cooldownAfterLastLogin.untilMs) {
+      if (this.#cooldownAfterLastLogin.refusal !== undefined) throw this.#cooldownAfterLastLogin.refusal;
       if (this.#token !== null) return false;
     }
     try {
       const hasAccount = await this.logIn(authenticate);
-      this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
+      this.#cooldownAfterLastLogin = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
       return hasAccount;
     } catch (refusal) {
       if (isPermanentError(refusal))
-        this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
+        this.#cooldownAfterLastLogin = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
       throw refusal;
     }
   }

@@ -18,7 +18,7 @@ export class ClusterReplacementDetector {
   /** The addresses that have ever served the client's current cluster, or an earlier cluster that it replaced. */
   readonly knownMemberAddresses = new Set<string>();
   /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
-  readonly #otherClusterSinceMs = new Map<string, number>();
+  readonly #firstMismatchMsByAddress = new Map<string, number>();
 
   constructor(addresses: readonly string[]) {
     this.#addresses = addresses;
@@ -26,25 +26,25 @@ export class ClusterReplacementDetector {
 
   recordOwnClusterAnswer(address: string): void {
     this.knownMemberAddresses.add(address);
-    if (this.#otherClusterSinceMs.size > 0) this.#otherClusterSinceMs.clear();
+    if (this.#firstMismatchMsByAddress.size > 0) this.#firstMismatchMsByAddress.clear();
   }
 
   /**
    * Forgets all answers from other clusters if `error` is "no leader". That error carries no cluster id, so it may have
    * come from the client's own cluster, which would then not have been replaced.
    */
-  resetIfNoLeaderError(error: Error): void {
-    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#otherClusterSinceMs.clear();
+  resetIfErrorMeansNoLeader(error: Error): void {
+    if (hasErrorName(error, "noLeader", "leaderUnknown")) this.#firstMismatchMsByAddress.clear();
   }
 
   /** Records that `address` has answered for another cluster. Returns whether the client's cluster now counts as replaced. */
-  recordOtherClusterAnswer(address: string, nowMs: number): boolean {
-    const sinceMs = this.#otherClusterSinceMs.get(address) ?? nowMs;
-    this.#otherClusterSinceMs.set(address, sinceMs);
+  recordMismatchAndCheckReplaced(address: string, nowMs: number): boolean {
+    const sinceMs = this.#firstMismatchMsByAddress.get(address) ?? nowMs;
+    this.#firstMismatchMsByAddress.set(address, sinceMs);
     if (!this.knownMemberAddresses.has(address)) return false;
     return (
       nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS ||
-      this.#addresses.every((each) => this.#otherClusterSinceMs.has(each))
+      this.#addresses.every((each) => this.#firstMismatchMsByAddress.has(each))
     );
   }
 }

@@ -2,7 +2,7 @@
 import type protobuf from "protobufjs";
 import type { Services } from "../../proto/index.ts";
 import { RAFT_SCHEMA } from "../../proto/schemas.ts";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { etcdSchema, resolveSchemaMethod, schemaFromJson } from "../net/wire/etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
@@ -55,7 +55,7 @@ export function rpcByName(service: string, name: string, options: CodecOptions):
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
     const schema = isNative ? (cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA)) : etcdSchema();
     const type = resolveSchemaMethod(schema, service, name)[side];
-    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
+    return MessageCodec.of(requireDefined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
   };
   let [request, response]: [MessageCodec?, MessageCodec?] = [];
   return {

@@ -7,18 +7,18 @@
 export const LIVENESS_CHECK_INTERVAL_MS = 500;
 
 /** Requests up to this size (one HTTP/2 frame) upload quickly even on a slow link, so they do not extend the liveness timeout. */
-const MAX_SMALL_REQUEST_BYTES = 16 * 1024;
+const MAX_BYTES_WITHOUT_EXTRA_TIMEOUT = 16 * 1024;
 /**
  * In each liveness check, this many received bytes are assumed to be HTTP/2 control frames, and are not a sign of life.
  * A proxy sends pings and window updates even while the member behind it is paused.
  */
-const CONTROL_FRAME_BYTES_PER_CHECK = 256;
-const CONTROL_FRAME_BYTES_PER_CALL = 32;
+const IGNORED_BYTES_PER_LIVENESS_CHECK = 256;
+const IGNORED_BYTES_PER_CALL = 32;
 /**
  * The liveness timeout grows by one `#timeoutMs` for each 32 KiB in transit, because a healthy connection can
  * be silent during a large transfer. A server need not reply during an upload, and a lost packet stalls a download.
  */
-const TRANSIT_BYTES_PER_EXTRA_TIMEOUT = 32 * 1024;
+const BYTES_PER_TIMEOUT_EXTENSION = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;
 
 export class SilenceDetector {
@@ -34,12 +34,12 @@ export class SilenceDetector {
    * The total size of the large requests that have ended since the server last answered. They still count as in
    * transit, because a cancelled request's bytes may remain queued in the network.
    */
-  #unansweredEndedUploadBytes = 0;
+  #possiblyQueuedUploadBytes = 0;
   /** How many bytes have arrived for responses that are not yet complete. */
   #partialResponseBytes = 0;
   #receivedBytes = 0;
-  #callsSinceCheck = 0;
-  #hasAnswerSinceCheck = false;
+  #callsSinceLivenessCheck = 0;
+  #hasAnswerSinceLivenessCheck = false;
 
   constructor(timeoutMs: number) {
     this.#timeoutMs = timeoutMs;
@@ -48,28 +48,28 @@ export class SilenceDetector {
   /** Whether the server has been silent for so long that the pending liveness check has failed. */
   get hasTimedOut(): boolean {
     const transitBytes =
-      this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes + this.#partialResponseBytes;
+      this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes + this.#partialResponseBytes;
     const timeouts = Math.min(
       MAX_TIMEOUT_MULTIPLIER,
-      1 + Math.floor(transitBytes / TRANSIT_BYTES_PER_EXTRA_TIMEOUT),
+      1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT_EXTENSION),
     );
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
 
   recordCallStart(requestBytes: number): void {
-    this.#callsSinceCheck += 1;
-    if (requestBytes > MAX_SMALL_REQUEST_BYTES) this.#inFlightUploadBytes += requestBytes;
+    this.#callsSinceLivenessCheck += 1;
+    if (requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT) this.#inFlightUploadBytes += requestBytes;
   }
 
   recordCallEnd(requestBytes: number): void {
-    const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
+    const largeBytes = requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT ? requestBytes : 0;
     this.#inFlightUploadBytes -= largeBytes;
-    this.#unansweredEndedUploadBytes += largeBytes;
+    this.#possiblyQueuedUploadBytes += largeBytes;
   }
 
   recordAnswer(): void {
-    this.#hasAnswerSinceCheck = true;
-    this.#unansweredEndedUploadBytes = 0;
+    this.#hasAnswerSinceLivenessCheck = true;
+    this.#possiblyQueuedUploadBytes = 0;
     this.#partialResponseBytes = 0;
   }
 
@@ -80,14 +80,14 @@ export class SilenceDetector {
   /** Updates the length of the silence. Call it every LIVENESS_CHECK_INTERVAL_MS, with the total bytes that the socket has received. */
   updateSilentTime(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes > 0;
+    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes > 0;
     const isDownloading =
-      newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
-    if (isDownloading && !this.#hasAnswerSinceCheck) this.#partialResponseBytes += newBytes;
-    const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;
+      newBytes > IGNORED_BYTES_PER_LIVENESS_CHECK + IGNORED_BYTES_PER_CALL * this.#callsSinceLivenessCheck;
+    if (isDownloading && !this.#hasAnswerSinceLivenessCheck) this.#partialResponseBytes += newBytes;
+    const isMoving = this.#hasAnswerSinceLivenessCheck || isUploading || isDownloading;
     this.#silentMs = isMoving ? 0 : this.#silentMs + LIVENESS_CHECK_INTERVAL_MS;
     this.#receivedBytes = receivedBytes;
-    this.#callsSinceCheck = 0;
-    this.#hasAnswerSinceCheck = false;
+    this.#callsSinceLivenessCheck = 0;
+    this.#hasAnswerSinceLivenessCheck = false;
   }
 }

@@ -5,7 +5,7 @@ export interface WriteId {
   /** Returns the header value that identifies the write. `isRepeated` means that an earlier attempt may have taken effect. */
   headerValue(isRepeated: boolean): string;
   /** Records that the write will not be sent again. */
-  finish(): void;
+  markWriteFinished(): void;
 }
 
 /** Numbers the writes of one client, so that the cluster applies each once. */
@@ -28,7 +28,7 @@ export class WriteIdAllocator {
     return {
       headerValue: (isRepeated) =>
         formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
-      finish: () => {
+      markWriteFinished: () => {
         this.#pendingWriteNumbers.delete(call);
         while (
           this.#oldestPendingWriteNumber <= this.#lastWriteNumber &&

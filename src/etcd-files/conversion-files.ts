@@ -16,7 +16,7 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { listServers } from "../engine/storage/server-files.ts";
+import { listServerIdsOnDisk } from "../engine/storage/server-files.ts";
 import { eraseServer } from "../engine/storage/server-storage.ts";
 import { usersPath } from "../engine/storage/users-file.ts";
 import type { EtcdDirectory } from "./data-directory.ts";
@@ -25,7 +25,7 @@ import { removeFile, moveFile, renameOver } from "../engine/storage/fs/removal.t
 
 const CONVERSION_MARKER_FILE = "converting";
 const SET_ASIDE_DIRECTORY = `${ETCD_MEMBER_DIRECTORY}.before-raftkv`;
-const MARKER_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
+const CONVERSION_MARKER_FILE_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
 To go back to etcd, use "etcdctl snapshot save" and "etcdutl snapshot restore".
 ${SET_ASIDE_DIRECTORY} has etcd's files as they were before the conversion, without any later write.
 `;
@@ -41,7 +41,7 @@ export async function needsConversion(fs: FileSystem, directory: string): Promis
     if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
     return false;
   }
-  if (isMarked || (await listServers(fs, directory)).length === 0) return true;
+  if (isMarked || (await listServerIdsOnDisk(fs, directory)).length === 0) return true;
   const how = `To go on with RaftKV, move "${ETCD_MEMBER_DIRECTORY}" away. To convert etcd's files, move "server_*" and "users_*" away at all members`;
   throw new RaftKvError(
     "failedPrecondition",
@@ -68,7 +68,7 @@ export async function replaceEtcdFiles(
   for (let number = 2; names.includes(aside); number++) aside = `${SET_ASIDE_DIRECTORY}-${number}`;
   try {
     await eraseRaftkvFiles(fs, path);
-    await fs.writeFile(`${path}/${CONVERSION_MARKER_FILE}`, Buffer.from(MARKER_TEXT));
+    await fs.writeFile(`${path}/${CONVERSION_MARKER_FILE}`, Buffer.from(CONVERSION_MARKER_FILE_TEXT));
     await fs.syncFile(`${path}/${CONVERSION_MARKER_FILE}`);
     await fs.syncDirectory(path);
     await create();
@@ -92,7 +92,7 @@ async function rollBackConversion(fs: FileSystem, directory: string): Promise<vo
 }
 
 async function eraseRaftkvFiles(fs: FileSystem, directory: string): Promise<void> {
-  for (const id of await listServers(fs, directory)) {
+  for (const id of await listServerIdsOnDisk(fs, directory)) {
     await eraseServer(fs, directory, id);
     await removeFile(fs, usersPath(directory, id), "neverUsed");
   }

@@ -20,7 +20,7 @@ import type { ServerIdentity } from "../engine/storage/identity.ts";
  * The log position at which all members of a converted cluster start. etcd's index cannot be used, because etcd members
  * with equal data can stop at different indexes.
  */
-export const CONVERTED_LOG_POSITION = { index: 1, term: 1 } as const;
+export const LOG_POSITION_AFTER_CONVERSION = { index: 1, term: 1 } as const;
 
 export interface ConvertedMembers {
   readonly serverId: MemberId;
@@ -93,13 +93,13 @@ export function convertedCluster(
   for (const { id } of leases.all()) leases.setRemainingSeconds(id, null);
   const state = {
     ...imported,
-    appliedIndex: CONVERTED_LOG_POSITION.index,
+    appliedIndex: LOG_POSITION_AFTER_CONVERSION.index,
     lineage: NO_LINEAGE,
     clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version, imported.clusterInfo.limits),
-    retryWindow: new RetryWindow(imported.retryWindow.capacity),
+    retryWindow: new RetryWindow(imported.retryWindow.maxRememberedRequests),
   };
   const addresses = members.map(({ address, voter }) => (voter ? address : `${address} (no vote)`));
-  const origin = `revision ${state.store.revision}, hash ${hashWithoutPasswords(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
+  const origin = `revision ${state.store.revision}, hash ${hashStateIgnoringPasswords(state, onHashStep)}, cluster ${etcd.clusterId} of ${addresses.join(", ")}`;
   const clusterId = createHash("sha256").update(origin).digest("hex").slice(0, 32);
   return { sourceDescription: origin, identity: { clusterId, serverId, members, longIds }, state };
 }
@@ -110,7 +110,7 @@ export function convertedInitialState(
   auth: AuthState,
 ): InitialServerState {
   const { hardState, snapshot } = restoredInitialState(
-    { info: { position: CONVERTED_LOG_POSITION }, state: { ...state, auth } },
+    { info: { position: LOG_POSITION_AFTER_CONVERSION }, state: { ...state, auth } },
     identity,
   );
   return {
@@ -123,7 +123,7 @@ export function convertedInitialState(
  * Hashes the state without the password hashes. In etcd 3.4, each member chose its own salts, so password hashes can
  * differ between members.
  */
-function hashWithoutPasswords(
+function hashStateIgnoringPasswords(
   { store, auth: own, clusterInfo, retryWindow }: KvState,
   onStep: () => void,
 ): string {
@@ -140,10 +140,10 @@ function hashWithoutPasswords(
     store: new FrozenStore(store, "keys"),
     auth,
     clusterInfo,
-    ...retryWindow.freeze(),
+    ...retryWindow.frozenCopy(),
   });
-  let result = hash.step();
-  for (; result === null; result = hash.step()) onStep();
+  let result = hash.advanceAndGetHashIfDone();
+  for (; result === null; result = hash.advanceAndGetHashIfDone()) onStep();
   hash.release();
   return result;
 }

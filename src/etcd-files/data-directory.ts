@@ -15,15 +15,15 @@ import { MIN_VERSION_FOR_LIMITS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
-import { readCorruptAlarmMemberIds, possiblyUnappliedChanges } from "./fence.ts";
+import { readMemberIdsOfCorruptionAlarms, possiblyUnappliedChanges } from "./fence.ts";
 import { importMembers, isMemberIdInDatabase } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgressCallback } from "./import.ts";
-import { compactedRevisionIn, readBucketUint64, type EtcdId } from "./items.ts";
+import { compactedRevisionIn, readBucketUint64, type HexMemberOrClusterId } from "./items.ts";
 import { ETCD_MEMBER_DIRECTORY } from "./member-directory.ts";
 import { readRaftSnapshot, type RaftSnapshot } from "./raft-snapshot.ts";
 import { mergeRaftkvBucket } from "./raftkv-bucket.ts";
-import { BUCKETS, META_KEYS } from "./schema.ts";
+import { BUCKETS, KEYS_IN_META_BUCKET } from "./schema.ts";
 import { listWalFiles, readEtcdWal, type EtcdLog } from "./wal.ts";
 
 const MIGRATE_BY_SNAPSHOT_ADVICE =
@@ -46,15 +46,15 @@ export function notConvertedError(
 export interface EtcdDirectory extends AsyncDisposable {
   readonly path: string;
   readonly databasePath: string;
-  readonly clusterId: EtcdId;
-  readonly memberId: EtcdId;
+  readonly clusterId: HexMemberOrClusterId;
+  readonly memberId: HexMemberOrClusterId;
   /** All members of the etcd cluster, including this one. */
-  readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
+  readonly members: ReadonlyMap<HexMemberOrClusterId, MemberAttributes>;
   /** Whether the directory has keys of etcd's v2 API, which are not converted. */
   readonly hasV2Keys: boolean;
   readonly isAuthEnabled: boolean;
   /** Whether etcd's writes are blocked by a fence (fence.ts). The converted cluster has no fence. */
-  readonly isFenced: boolean;
+  readonly areWritesFenced: boolean;
   /** Whether etcd updates its consistent index for every applied log entry. That is true from etcd 3.5 on. */
   readonly hasExactConsistentIndex: boolean;
   /** Throws if the log has a write that the database lacks. */
@@ -110,11 +110,11 @@ export async function inspectEtcdDirectory(
         `${logDirectory} has no log; if it is elsewhere, give --wal-dir`,
         ADVICE_IF_CORRUPT,
       );
-    const appliedIndex = readBucketUint64(bolt, BUCKETS.meta, META_KEYS.index);
+    const appliedIndex = readBucketUint64(bolt, BUCKETS.meta, KEYS_IN_META_BUCKET.index);
     const log = await readEtcdWal(fs, logFiles, appliedIndex);
     // Before etcd 3.6, the members' names and URLs must be read from the .snap file. From 3.6 on, etcd itself reads
     // them from its database.
-    const needsSnapshotFile = bolt.get(BUCKETS.meta, META_KEYS.storageVersion) === null;
+    const needsSnapshotFile = bolt.get(BUCKETS.meta, KEYS_IN_META_BUCKET.storageVersion) === null;
     const snapshot = await readRaftSnapshot(
       fs,
       `${path}/${ETCD_MEMBER_DIRECTORY}/snap`,
@@ -124,10 +124,10 @@ export async function inspectEtcdDirectory(
     const members = importMembers(bolt, log, snapshot);
     if (!members.has(log.memberId))
       throw notConvertedError(path, `member ${log.memberId} is not in its cluster`, ADVICE_IF_CORRUPT);
-    const fences = readCorruptAlarmMemberIds(bolt);
-    if (!fences.every((id) => isFenceMemberId(id, bolt, log, snapshot)))
+    const fences = readMemberIdsOfCorruptionAlarms(bolt);
+    if (!fences.every((id) => wasNeverMemberId(id, bolt, log, snapshot)))
       throw notConvertedError(path, "its cluster has the alarm CORRUPT", ADVICE_IF_CORRUPT);
-    const recordsEveryEntry = bolt.get(BUCKETS.meta, META_KEYS.term) !== null;
+    const recordsEveryEntry = bolt.get(BUCKETS.meta, KEYS_IN_META_BUCKET.term) !== null;
     return {
       path,
       databasePath,
@@ -136,13 +136,15 @@ export async function inspectEtcdDirectory(
       members,
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
       isAuthEnabled: isAuthEnabledIn(bolt),
-      isFenced: fences.length > 0,
+      areWritesFenced: fences.length > 0,
       hasExactConsistentIndex: recordsEveryEntry,
       requireWalFullyApplied() {
         try {
           const later = possiblyUnappliedChanges(log.changes, appliedIndex, fences);
           const lacking =
-            snapshot.index > appliedIndex ? snapshot.index : findUnappliedIndex(bolt, later, log.commitIndex);
+            snapshot.index > appliedIndex
+              ? snapshot.index
+              : findWalIndexMissingFromDatabase(bolt, later, log.commitIndex);
           if (lacking === null) return;
           const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
           if (fences.length > 0) throw notConvertedError(path, why, ADVICE_IF_FENCED);
@@ -190,7 +192,11 @@ export async function inspectEtcdDirectory(
  * not enough: etcd 3.4 advances its consistent index only for changes of keys and users, so entries after that index
  * may have been applied too.
  */
-function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
+function findWalIndexMissingFromDatabase(
+  bolt: BoltReader,
+  later: EtcdLog["changes"],
+  commitIndex: number,
+): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
   /**
    * The leases for which this backward scan has already seen a later entry. An earlier grant of such a lease no longer
@@ -221,9 +227,14 @@ function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitI
  * Returns whether the member id in a CORRUPT alarm never belonged to a member. Such an alarm was raised on purpose, as
  * a fence against writes. A real alarm names a member, or 0.
  */
-function isFenceMemberId(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
+function wasNeverMemberId(
+  id: HexMemberOrClusterId,
+  bolt: BoltReader,
+  log: EtcdLog,
+  snapshot: RaftSnapshot,
+): boolean {
   const logged = log.changes.flatMap((change) => (change.kind === "member" ? [change.id] : []));
-  const known = ["0", ...snapshot.isLearnerById.keys(), ...snapshot.removedMemberIds, ...logged];
+  const known = ["0", ...snapshot.learnerFlagsByMemberId.keys(), ...snapshot.removedMemberIds, ...logged];
   return !known.includes(id) && !isMemberIdInDatabase(bolt, id);
 }
 

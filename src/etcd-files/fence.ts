@@ -9,17 +9,17 @@
  */
 import { CORRUPT_ALARM } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import { protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
-import type { LoggedChange } from "./logged-change.ts";
+import { protoIdField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import type { WalChange } from "./logged-change.ts";
 import { BUCKETS } from "./schema.ts";
 import type { EtcdLog } from "./wal.ts";
 
 type WalChanges = EtcdLog["changes"];
 
-const KINDS_BLOCKED_BY_FENCE: ReadonlySet<LoggedChange["kind"]> = new Set(["keys", "lease", "compaction"]);
+const KINDS_BLOCKED_BY_FENCE: ReadonlySet<WalChange["kind"]> = new Set(["keys", "lease", "compaction"]);
 
 /** Returns the member ids of the CORRUPT alarms in the database. */
-export function readCorruptAlarmMemberIds(bolt: BoltReader): readonly EtcdId[] {
+export function readMemberIdsOfCorruptionAlarms(bolt: BoltReader): readonly HexMemberOrClusterId[] {
   const alarms = [...bolt.items(BUCKETS.alarm)].filter(
     ({ key }) => protoIntegerField(key, 2) === CORRUPT_ALARM,
   );
@@ -36,7 +36,7 @@ export function readCorruptAlarmMemberIds(bolt: BoltReader): readonly EtcdId[] {
 export function possiblyUnappliedChanges(
   changes: WalChanges,
   appliedIndex: number,
-  fences: readonly EtcdId[],
+  fences: readonly HexMemberOrClusterId[],
 ): WalChanges {
   const raisedAt = fences.flatMap((fence) => fenceActivationIndex(changes, appliedIndex, fence) ?? []);
   if (raisedAt.length < fences.length) return changes.filter(({ index }) => index > appliedIndex);
@@ -50,7 +50,11 @@ export function possiblyUnappliedChanges(
 }
 
 /** Returns the index of the earliest WAL entry that can have raised the stored fence alarm, or null if the WAL lacks it. */
-function fenceActivationIndex(changes: WalChanges, appliedIndex: number, fence: EtcdId): number | null {
+function fenceActivationIndex(
+  changes: WalChanges,
+  appliedIndex: number,
+  fence: HexMemberOrClusterId,
+): number | null {
   const alarms = changes.filter((change) => change.kind === "alarm");
   const own = alarms.filter(({ type, id }) => type === CORRUPT_ALARM && id === fence);
   const applied = own.findLast(({ index }) => index <= appliedIndex);
@@ -65,8 +69,8 @@ function fenceActivationIndex(changes: WalChanges, appliedIndex: number, fence: 
  * raised last, so a later NOSPACE alarm disables a fence. Clearing any alarm also disables the fence. Raising a second
  * alarm of the same type changes nothing.
  */
-function withoutFencedWrites(changes: WalChanges, fences: readonly EtcdId[]): WalChanges {
-  const listedByType = new Map<number, Set<EtcdId>>();
+function withoutFencedWrites(changes: WalChanges, fences: readonly HexMemberOrClusterId[]): WalChanges {
+  const listedByType = new Map<number, Set<HexMemberOrClusterId>>();
   const kept: WalChanges[number][] = [];
   let isRefusing = false;
   for (const change of changes) {

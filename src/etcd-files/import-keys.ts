@@ -8,7 +8,7 @@ import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/messa
 import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
 import type { RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../engine/kv/store/segment-loader.ts";
-import { Spool, type SpoolFile } from "../engine/kv/store/spool.ts";
+import { BufferedAppendFile, type BackingFileReader } from "../engine/kv/store/spool.ts";
 import {
   RECORD_HEADER_BYTES,
   writeRecordHeader,
@@ -19,7 +19,7 @@ import { compactedRevisionIn, decodeItem, decodeRevisionKey, type RevisionKey } 
 import { BUCKETS } from "./schema.ts";
 
 /** Values at most this far apart in the file are fetched with one read. */
-const MAX_MERGED_READ_GAP_BYTES = 4096;
+const MAX_GAP_BYTES_WITHIN_ONE_READ = 4096;
 const MAX_BATCH_BYTES = 256 * 1024;
 /** The same segment size limit that a running store uses. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
@@ -35,9 +35,9 @@ interface KeyValue extends KeyRecordHeader {
 
 /** Progress callbacks. Each receives the bytes processed since its last call. */
 export interface KeyImportCallbacks {
-  readonly onIndexed: (bytes: number) => void;
+  readonly onSegmentIndexed: (bytes: number) => void;
   /** Called while the imported segments are copied to their own files. */
-  readonly onCopied: (bytes: number) => void;
+  readonly onValueBytesCopied: (bytes: number) => void;
 }
 
 /** Imports all key versions into a store that holds only leases, and finishes any pending compaction. Throws RaftKvError. */
@@ -48,19 +48,19 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
     Math.max(store.segments.tuning.segmentBytes, bolt.file.size / 64),
   );
   let last: Revision = 1;
-  let segment = new ImportedSegment(bolt, progress.onCopied);
+  let segment = new ImportedSegment(bolt, progress.onValueBytesCopied);
   for (const [version, item] of readKeyVersions(bolt)) {
     last = version.modRevision;
     segment.add(version, item.valueFileOffset + version.valueOffset);
     if (segment.size < segmentBytes) continue;
     segment.loadInto(store, last);
-    progress.onIndexed(segment.size);
-    segment = new ImportedSegment(bolt, progress.onCopied);
+    progress.onSegmentIndexed(segment.size);
+    segment = new ImportedSegment(bolt, progress.onValueBytesCopied);
   }
   if (segment.size > 0) segment.loadInto(store, last);
-  progress.onIndexed(segment.size);
-  store.restoreRevisions(Math.max(last, compacted), compacted);
-  while (store.reclaimer.reclaimStep(false) !== null) progress.onIndexed(0);
+  progress.onSegmentIndexed(segment.size);
+  store.setRevisionsAfterLoad(Math.max(last, compacted), compacted);
+  while (store.spaceReclaimer.reclaimStep(false) !== null) progress.onSegmentIndexed(0);
 }
 
 /** Yields all key versions in revision order, each with its bbolt item. Throws RaftKvError on corruption. */
@@ -130,10 +130,10 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: Revisio
  * A segment that is being imported from etcd. It stores the keys, but only the file offsets of the values. When the
  * segment's values are read, they come directly from etcd's database file.
  */
-class ImportedSegment implements SpoolFile {
+class ImportedSegment implements BackingFileReader {
   readonly #bolt: BoltReader;
-  readonly #onCopied: (bytes: number) => void;
-  readonly #keyRecords = new Spool();
+  readonly #onValueBytesCopied: (bytes: number) => void;
+  readonly #keyRecords = new BufferedAppendFile();
   /** For each record: where its value is in etcd's file, and where it ends in the segment. */
   readonly #valueFileOffsets: number[] = [];
   readonly #valueEndOffsets: number[] = [];
@@ -141,7 +141,7 @@ class ImportedSegment implements SpoolFile {
 
   constructor(bolt: BoltReader, copied: (bytes: number) => void) {
     this.#bolt = bolt;
-    this.#onCopied = copied;
+    this.#onValueBytesCopied = copied;
   }
 
   get size(): number {
@@ -163,22 +163,22 @@ class ImportedSegment implements SpoolFile {
   loadInto(store: RevisionStore, revision: Revision): void {
     const keys = this.#keyRecords;
     const info = {
-      predatesHistory: false,
+      predatesRetainedHistory: false,
       recordCount: this.#valueEndOffsets.length,
       keys: { size: keys.size, checksum: keys.checksum },
       values: this.#valuesSizeAndChecksum,
-      deadBitmap: Buffer.alloc(0),
+      deadRecordBitmap: Buffer.alloc(0),
     };
     const records = Buffer.allocUnsafe(keys.size);
     keys.readInto(records, 0, keys.size, 0);
-    store.restoreRevisions(revision, 0);
+    store.setRevisionsAfterLoad(revision, 0);
     const loader = new SegmentLoader(store, info, FIRST_WRITE_REVISION);
-    if (loader.loadRecords(records) === null)
+    if (loader.loadRecordsAndCountBytes(records) === null)
       throw this.#bolt.corruptionError(null, `a key up to revision ${revision} is damaged`);
     loader.segment.keys.file = {
       readInto: (target, at, length, offset) => {
         keys.readInto(target, at, length, offset);
-        this.#onCopied(length);
+        this.#onValueBytesCopied(length);
       },
       throwCorruption: (offset) => this.throwCorruption(offset),
     };
@@ -199,14 +199,14 @@ class ImportedSegment implements SpoolFile {
       let next = record + 1;
       for (; startOf(next) < end && to(next) - start <= MAX_BATCH_BYTES; next++) {
         const gap = from(next) - to(next - 1);
-        if (gap < 0 || gap > MAX_MERGED_READ_GAP_BYTES) break;
+        if (gap < 0 || gap > MAX_GAP_BYTES_WITHIN_ONE_READ) break;
       }
       const run = Buffer.allocUnsafe(to(next - 1) - start);
       this.#bolt.readInto(run, 0, run.length, start);
       for (; record < next; record++)
         filled += run.copy(target, filled, from(record) - start, to(record) - start);
     }
-    this.#onCopied(length);
+    this.#onValueBytesCopied(length);
   }
 
   throwCorruption(_offset: number): never {

@@ -8,8 +8,8 @@
  */
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import type { EtcdId } from "./items.ts";
-import type { LoggedMemberChange } from "./logged-change.ts";
+import type { HexMemberOrClusterId } from "./items.ts";
+import type { WalMemberChange } from "./logged-change.ts";
 import { parseMember } from "./member-json.ts";
 import type { RaftSnapshot } from "./raft-snapshot.ts";
 import { BUCKETS } from "./schema.ts";
@@ -20,9 +20,9 @@ export function importMembers(
   bolt: BoltReader,
   log: EtcdLog,
   snapshot: RaftSnapshot,
-): ReadonlyMap<EtcdId, MemberAttributes> {
-  const members = new Map<EtcdId, MemberAttributes>();
-  for (const [id, isLearner] of snapshot.isLearnerById)
+): ReadonlyMap<HexMemberOrClusterId, MemberAttributes> {
+  const members = new Map<HexMemberOrClusterId, MemberAttributes>();
+  for (const [id, isLearner] of snapshot.learnerFlagsByMemberId)
     members.set(id, { ...findMemberNameAndUrls(bolt, log, snapshot, id), isLearner });
   const removed = new Set(snapshot.removedMemberIds);
   for (const change of log.changes) {
@@ -49,7 +49,7 @@ export function importMembers(
 }
 
 /** Returns whether the database lists `id` as a current or removed member. */
-export function isMemberIdInDatabase(bolt: BoltReader, id: EtcdId): boolean {
+export function isMemberIdInDatabase(bolt: BoltReader, id: HexMemberOrClusterId): boolean {
   return [BUCKETS.members, BUCKETS.removedMembers].some((bucket) => bolt.get(bucket, id) !== null);
 }
 
@@ -61,7 +61,7 @@ function findMemberNameAndUrls(
   bolt: BoltReader,
   { changes }: EtcdLog,
   snapshot: RaftSnapshot,
-  id: EtcdId,
+  id: HexMemberOrClusterId,
 ): Omit<MemberAttributes, "isLearner"> {
   const sources = [
     snapshot.members.get(id),
@@ -79,8 +79,8 @@ function findMemberNameAndUrls(
  */
 function wasMemberAddAccepted(
   bolt: BoltReader,
-  change: LoggedMemberChange,
-  members: ReadonlyMap<EtcdId, MemberAttributes>,
+  change: WalMemberChange,
+  members: ReadonlyMap<HexMemberOrClusterId, MemberAttributes>,
 ): boolean {
   const mayExceedLimit =
     change.changeType === "addLearner" && members.values().some(({ isLearner }) => isLearner);
@@ -88,8 +88,8 @@ function wasMemberAddAccepted(
 }
 
 function hasNoPeerUrlConflict(
-  { id, member }: LoggedMemberChange,
-  members: ReadonlyMap<EtcdId, MemberAttributes>,
+  { id, member }: WalMemberChange,
+  members: ReadonlyMap<HexMemberOrClusterId, MemberAttributes>,
 ): boolean {
   return [...members].every(
     ([otherId, other]) => otherId === id || !other.peerUrls.some((url) => member.peerUrls.includes(url)),

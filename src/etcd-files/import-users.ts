@@ -3,14 +3,14 @@ import { createHash } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { AuthLoader, authSectionItems } from "../engine/kv/auth/auth-sections.ts";
-import { AuthState, PLACEHOLDER_TOKEN_KEY, type User } from "../engine/kv/auth/auth-state.ts";
+import { AuthState, DUMMY_TOKEN_SIGNING_KEY, type User } from "../engine/kv/auth/auth-state.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
 import { ACCESS_TYPES, comparePermissionRanges, type Permission } from "../engine/kv/auth/permission.ts";
-import { singleKey } from "../engine/kv/key-range.ts";
+import { singleKeyRange } from "../engine/kv/key-range.ts";
 import { ROOT_NAME } from "../engine/kv/log-rules.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
 import { decodeItem, readBucketUint64 } from "./items.ts";
-import { AUTH_KEYS, BUCKETS } from "./schema.ts";
+import { KEYS_IN_AUTH_BUCKET, BUCKETS } from "./schema.ts";
 
 /** Reads the users and roles. Throws RaftKvError if the database is corrupt or unreadable. */
 export function importUsers(bolt: BoltReader): AuthState {
@@ -18,7 +18,7 @@ export function importUsers(bolt: BoltReader): AuthState {
   const found = decodeNamedItems(bolt, BUCKETS.users, decodeUser);
   const isEnabled = isAuthEnabledIn(bolt);
   const initial = new AuthState();
-  const counted = readBucketUint64(bolt, BUCKETS.auth, AUTH_KEYS.revision);
+  const counted = readBucketUint64(bolt, BUCKETS.auth, KEYS_IN_AUTH_BUCKET.revision);
   if (!isEnabled && roles.size + found.length === 0 && counted <= initial.revision) return initial;
   const revision = Math.max(counted, initial.revision + 1);
   const users = new Map<ByteString, User>();
@@ -37,12 +37,12 @@ export function importUsers(bolt: BoltReader): AuthState {
 
 /** Returns whether authentication is enabled. Throws RaftKvError if the auth bucket is corrupt. */
 export function isAuthEnabledIn(bolt: BoltReader): boolean {
-  const known: readonly string[] = Object.values(AUTH_KEYS);
+  const known: readonly string[] = Object.values(KEYS_IN_AUTH_BUCKET);
   let isEnabled = false;
   for (const { key, value, valueFileOffset } of bolt.items(BUCKETS.auth)) {
     // Reject unknown keys and invalid flags, because corruption must not be read as "authentication is disabled".
     const name = key.toString("latin1");
-    const isFlag = name === AUTH_KEYS.isEnabled;
+    const isFlag = name === KEYS_IN_AUTH_BUCKET.isEnabled;
     if (!known.includes(name) || (isFlag && (value.length !== 1 || value.readUInt8() > 1)))
       throw bolt.corruptionError(valueFileOffset, "it is not clear whether authentication is enabled");
     isEnabled ||= isFlag && value.readUInt8() === 1;
@@ -56,7 +56,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
  */
 function deriveTokenSigningKey(users: ReadonlyMap<ByteString, User>): string {
   const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
-  if (hashes.every((hash) => hash === null)) return PLACEHOLDER_TOKEN_KEY;
+  if (hashes.every((hash) => hash === null)) return DUMMY_TOKEN_SIGNING_KEY;
   return createHash("sha256").update(JSON.stringify(hashes)).digest("base64url");
 }
 
@@ -125,5 +125,5 @@ function decodePermission(cursor: MessageCursor): Permission | null {
   }
   const access = ACCESS_TYPES[type];
   if (access === undefined) return null;
-  return { range: end === "" ? singleKey(start) : { start, end: end === "\0" ? null : end }, access };
+  return { range: end === "" ? singleKeyRange(start) : { start, end: end === "\0" ? null : end }, access };
 }

@@ -18,10 +18,10 @@ import type { BoltReader } from "./bbolt/reader.ts";
 import { importKeys } from "./import-keys.ts";
 import { importUsers } from "./import-users.ts";
 import { decodeItem, readBucketUint64 } from "./items.ts";
-import { BUCKETS, META_KEYS, SNAPSHOT_HASH_BYTES } from "./schema.ts";
+import { BUCKETS, KEYS_IN_META_BUCKET, SNAPSHOT_HASH_BYTES } from "./schema.ts";
 
 /** A placeholder cluster id, because etcd's database does not store one. */
-const PLACEHOLDER_CLUSTER_ID = "etcd";
+const DUMMY_CLUSTER_ID = "etcd";
 
 /** Receives frequent progress reports during an import. */
 export type ImportProgressCallback = (
@@ -56,8 +56,8 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
   // Use 1 if the index or the term is missing. A new etcd member has stored no index, and a restore by etcd 3.4 stores
   // no term.
   const position = {
-    index: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, META_KEYS.index)),
-    term: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, META_KEYS.term)),
+    index: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, KEYS_IN_META_BUCKET.index)),
+    term: Math.max(1, readBucketUint64(bolt, BUCKETS.meta, KEYS_IN_META_BUCKET.term)),
   };
   const [auth, store] = [importUsers(bolt), new RevisionStore()];
   for (const { id, ttlSeconds, remainingSeconds } of readEtcdLeases(bolt)) {
@@ -66,8 +66,8 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
   }
   let [indexedBytes, copiedBytes] = [0, 0];
   importKeys(bolt, store, {
-    onIndexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
-    onCopied: (bytes) => {
+    onSegmentIndexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
+    onValueBytesCopied: (bytes) => {
       // The progress wraps around, because the segments are copied once for each restored server.
       copiedBytes = (copiedBytes + bytes) % store.segments.totalBytes;
       progress("copying", copiedBytes, store.segments.totalBytes);
@@ -86,13 +86,13 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
   for (const section of encodeStateSections(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;
   return {
-    clusterId: PLACEHOLDER_CLUSTER_ID,
+    clusterId: DUMMY_CLUSTER_ID,
     info: { position, totalBytes: size, checksum: checksumText(checksum) },
     configuration: [],
     state,
     segmentList: {
       segments: store.segments.all().map((each) => each.info()),
-      historyStart: store.historyStart,
+      oldestChangeRevision: store.oldestChangeRevision,
     },
     fileSizeAndChecksum: { size, checksum },
   };
@@ -106,7 +106,8 @@ export function checkSchema(bolt: BoltReader): void {
       null,
       `this is not a database of etcd, or it is damaged: it has no bucket "${lacking}"`,
     );
-  const version = bolt.get(BUCKETS.meta, META_KEYS.storageVersion)?.value.toString("latin1") ?? "3.5.0";
+  const version =
+    bolt.get(BUCKETS.meta, KEYS_IN_META_BUCKET.storageVersion)?.value.toString("latin1") ?? "3.5.0";
   const minor = /^3\.(\d+)\./.exec(version)?.[1];
   if (minor === undefined || Number(minor) > MAX_ETCD_MINOR_VERSION) {
     const found = JSON.stringify(version.slice(0, 20));

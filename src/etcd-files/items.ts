@@ -5,7 +5,7 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
 import {
   BUCKETS,
-  META_KEYS,
+  KEYS_IN_META_BUCKET,
   REVISION_KEY_BYTES,
   REVISION_SEPARATOR,
   TOMBSTONE_SUFFIX_BYTE,
@@ -39,7 +39,7 @@ export function readBucketUint64(bolt: BoltReader, bucket: string, key: string):
 
 /** Returns the revision of the last compaction, finished or not; 0 if there was none. */
 export function compactedRevisionIn(bolt: BoltReader): Revision {
-  const items = [META_KEYS.scheduledCompaction, META_KEYS.finishedCompaction].map((key) =>
+  const items = [KEYS_IN_META_BUCKET.scheduledCompaction, KEYS_IN_META_BUCKET.finishedCompaction].map((key) =>
     bolt.get(BUCKETS.meta, key),
   );
   return Math.max(
@@ -67,7 +67,7 @@ function readSafeUint64(bytes: Buffer, at: number): number | null {
 }
 
 /** The id of a member or a cluster, in hexadecimal, as etcd prints it. */
-export type EtcdId = string;
+export type HexMemberOrClusterId = string;
 
 /** Returns a cursor at a field's value, or null if the field is absent. Throws if the message is malformed. */
 export function findProtoField(message: Buffer, tag: number): MessageCursor | null {
@@ -81,10 +81,10 @@ export function protoIntegerField(message: Buffer, field: number): number {
 }
 
 /** Returns a field as a member or cluster id. Throws if the message is malformed. */
-export function protoIdField(message: Buffer, field: number): EtcdId {
+export function protoIdField(message: Buffer, field: number): HexMemberOrClusterId {
   return formatEtcdId(findProtoField(message, integerTag(field))?.readBigInt() ?? 0n);
 }
 
-export function formatEtcdId(id: bigint): EtcdId {
+export function formatEtcdId(id: bigint): HexMemberOrClusterId {
   return BigInt.asUintN(64, id).toString(16);
 }

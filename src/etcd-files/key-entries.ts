@@ -6,17 +6,17 @@ import { assert } from "../base/assert.ts";
 import { byteStringOf, type ByteString } from "../base/byte-string.ts";
 import { encodeMessage, MessageWriter } from "../base/protobuf/message-writer.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { keyValueBytes, writeKeyValue } from "../engine/kv/txn/result-codec.ts";
+import { encodedKeyValueSize, writeKeyValue } from "../engine/kv/txn/result-codec.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
-import type { BoltEntry } from "./bbolt/tree-layout.ts";
+import type { BoltEntryToWrite } from "./bbolt/tree-layout.ts";
 import { REVISION_KEY_BYTES, REVISION_SEPARATOR, TOMBSTONE_SUFFIX_BYTE } from "./schema.ts";
 
 const VERSIONS_PER_PREFETCH = 32;
 
 const sharedMessageWriter = new MessageWriter(0);
 
-export interface KeyEntry extends BoltEntry {
+export interface KeyEntry extends BoltEntryToWrite {
   readonly revision: Revision;
   /** The version's id in the store, or null for a tombstone. */
   readonly versionId: VersionId | null;
@@ -24,29 +24,29 @@ export interface KeyEntry extends BoltEntry {
 
 /**
  * Yields the entries of etcd's bucket "key" in revision order. `base` holds the ids of the versions that precede the
- * retained history (`store.versionsBeforeHistory`).
+ * retained history (`store.versionIdsSurvivingCompaction`).
  */
 export function* keyBucketEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
-  const view = store.newView();
+  const view = store.newKeyVersionView();
   let [revision, sub] = [0, 0];
   const nextEntry = (id: VersionId): KeyEntry => {
     const version = view.moveTo(id);
     sub = version.modRevision === revision ? sub + 1 : 0;
     revision = version.modRevision;
     return version.version === 0
-      ? deletionEntry(byteStringOf(version.key), revision, sub)
-      : new PutEntry(view, sub);
+      ? boltEntryForDeletion(byteStringOf(version.key), revision, sub)
+      : new BoltEntryForPut(view, sub);
   };
   for (let at = 0; at < base.length; at++) {
     if (at % VERSIONS_PER_PREFETCH === 0)
       view.prefetch(base, at, Math.min(at + VERSIONS_PER_PREFETCH, base.length));
     yield nextEntry(base[at] as VersionId);
   }
-  for (const id of store.changeIds()) yield nextEntry(id);
+  for (const id of store.versionIdsOfChanges()) yield nextEntry(id);
   // etcdutl takes the current revision from the bucket's last entry. After a restore with a revision bump, the store's
   // revision is higher than that of its last change. To preserve it, add a tombstone at the store's revision. The
   // tombstone is for the empty key, which no client can read or watch.
-  if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
+  if (store.revision > Math.max(1, revision)) yield boltEntryForDeletion("", store.revision, 0);
 }
 
 export function writeRevisionKey(target: Buffer, at: number, revision: Revision, sub: number): void {
@@ -57,9 +57,9 @@ export function writeRevisionKey(target: Buffer, at: number, revision: Revision,
   target.writeUInt32BE(sub, at + 13);
 }
 
-class PutEntry implements KeyEntry {
-  readonly keyBytes = REVISION_KEY_BYTES;
-  readonly valueBytes: number;
+class BoltEntryForPut implements KeyEntry {
+  readonly keyByteLength = REVISION_KEY_BYTES;
+  readonly valueByteLength: number;
   readonly revision: Revision;
   readonly versionId: VersionId;
   readonly #view: VersionView;
@@ -70,7 +70,7 @@ class PutEntry implements KeyEntry {
    * cursor.
    */
   constructor(view: VersionView, sub: number) {
-    this.valueBytes = keyValueBytes(view);
+    this.valueByteLength = encodedKeyValueSize(view);
     this.revision = view.modRevision;
     this.versionId = view.id;
     this.#view = view;
@@ -85,18 +85,18 @@ class PutEntry implements KeyEntry {
   writeValue(target: Buffer, at: number): void {
     const version = this.#view.moveTo(this.versionId);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
-    sharedMessageWriter.redirectInto(target, at + this.valueBytes);
+    sharedMessageWriter.setOutputBuffer(target, at + this.valueByteLength);
     writeKeyValue(sharedMessageWriter, version, "all", false);
   }
 }
 
-function deletionEntry(key: ByteString, revision: Revision, sub: number): KeyEntry {
+function boltEntryForDeletion(key: ByteString, revision: Revision, sub: number): KeyEntry {
   const value = encodeMessage([[1, key]]);
   return {
     revision,
     versionId: null,
-    keyBytes: REVISION_KEY_BYTES + 1,
-    valueBytes: value.length,
+    keyByteLength: REVISION_KEY_BYTES + 1,
+    valueByteLength: value.length,
     writeKey(target, at) {
       writeRevisionKey(target, at, revision, sub);
       target[at + REVISION_KEY_BYTES] = TOMBSTONE_SUFFIX_BYTE;

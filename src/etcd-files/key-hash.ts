@@ -3,11 +3,11 @@ import { crc32c, crc32cOverwritingInput } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../engine/kv/steps.ts";
-import { repairableOrThrow } from "../engine/kv/damaged-values.ts";
+import { asRepairableDamageOrRethrow } from "../engine/kv/damaged-values.ts";
 import { FULL_KEY_RANGE } from "../engine/kv/store/revision-store.ts";
 import type { StoreReader, VersionId } from "../engine/kv/store/store-reader.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
-import type { BoltEntry } from "./bbolt/tree-layout.ts";
+import type { BoltEntryToWrite } from "./bbolt/tree-layout.ts";
 import { keyBucketEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
@@ -27,7 +27,7 @@ export function* computeEtcdHashKv(
   pace: WorkBudget,
 ): Steps<number> {
   const { store } = machine;
-  const frozen = machine.freezeStore();
+  const frozen = machine.openFrozenViewOfStore();
   try {
     // Freeze the store at once, but leave the hashing to later steps. The caller may run this first step in the middle
     // of applying a compaction.
@@ -35,7 +35,7 @@ export function* computeEtcdHashKv(
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countKeysAt(FULL_KEY_RANGE, revision, pace)) > 0;
     const isReplaced = yield* findSupersededVersions(store, frozen, hasKeys ? revision : 0, pace);
-    const entries = keyBucketEntries(frozen, yield* frozen.versionsBeforeHistory(pace));
+    const entries = keyBucketEntries(frozen, yield* frozen.versionIdsSurvivingCompaction(pace));
     const hash = new BufferedEntryHasher();
     for (const entry of entries) {
       if (entry.revision > revision) break;
@@ -46,10 +46,10 @@ export function* computeEtcdHashKv(
           hash.add(entry);
           isAdded = true;
         } catch (error) {
-          yield repairableOrThrow(error);
+          yield asRepairableDamageOrRethrow(error);
         }
       }
-      if (pace.spend((1 + entry.valueBytes / BYTES_PER_WORK_UNIT) / 8)) yield;
+      if (pace.chargeAndCheckExhausted((1 + entry.valueByteLength / BYTES_PER_WORK_UNIT) / 8)) yield;
     }
     return hash.digest();
   } finally {
@@ -63,16 +63,16 @@ class BufferedEntryHasher {
   #bytes = Buffer.allocUnsafeSlow(INITIAL_BUFFER_BYTES);
   #usedBytes = 0;
 
-  /** Adds an entry to the hash. If this throws DamagedValue, the hash is unchanged. */
-  add(entry: BoltEntry): void {
-    const length = entry.keyBytes + entry.valueBytes;
+  /** Adds an entry to the hash. If this throws DamagedValueError, the hash is unchanged. */
+  add(entry: BoltEntryToWrite): void {
+    const length = entry.keyByteLength + entry.valueByteLength;
     if (this.#usedBytes + length > this.#bytes.length) {
       this.digest();
       const wanted = Math.max(length, Math.min(MAX_BUFFER_BYTES, 8 * this.#bytes.length));
       if (wanted > this.#bytes.length) this.#bytes = Buffer.allocUnsafeSlow(wanted);
     }
     entry.writeKey(this.#bytes, this.#usedBytes);
-    entry.writeValue(this.#bytes, this.#usedBytes + entry.keyBytes);
+    entry.writeValue(this.#bytes, this.#usedBytes + entry.keyByteLength);
     this.#usedBytes += length;
   }
 
@@ -91,7 +91,7 @@ function* findSupersededVersions(
   pace: WorkBudget,
 ): Steps<(id: VersionId) => boolean> {
   let bits = new Uint8Array(1024);
-  for (const change of frozen.changeIds()) {
+  for (const change of frozen.versionIdsOfChanges()) {
     if (store.numericField(change, "modRevision") > revision) break;
     const id = store.previousVersionId(change) ?? 0;
     if (id >>> 3 >= bits.length) {
@@ -100,7 +100,7 @@ function* findSupersededVersions(
       bits = larger;
     }
     (bits[id >>> 3] as number) |= 1 << (id & 7);
-    if (pace.spend(1 / 8)) yield;
+    if (pace.chargeAndCheckExhausted(1 / 8)) yield;
   }
   return (id) => id >>> 3 < bits.length && (((bits[id >>> 3] as number) >> (id & 7)) & 1) === 1;
 }

@@ -2,16 +2,16 @@
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { LeaseId, Revision } from "../engine/kv/key-version.ts";
-import { findProtoField, protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
+import { findProtoField, protoIdField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
 import { isPromotion, parseMember } from "./member-json.ts";
 
 /** The types of membership change, indexed by their values in raftpb.ConfChangeType. */
 const CONF_CHANGE_TYPES = ["add", "remove", "update", "addLearner"] as const;
 
-export interface LoggedMemberChange {
+export interface WalMemberChange {
   readonly kind: "member";
   readonly changeType: (typeof CONF_CHANGE_TYPES)[number] | "promote";
-  readonly id: EtcdId;
+  readonly id: HexMemberOrClusterId;
   /** The member's name and URLs, which are empty for a removal. */
   readonly member: MemberAttributes;
 }
@@ -23,17 +23,25 @@ const EMPTY_MEMBER_ATTRIBUTES: MemberAttributes = {
   isLearner: false,
 };
 
-export type LoggedChange =
+export type WalChange =
   | { readonly kind: "keys" }
   /** A change of users or roles, or a request of an unknown type. */
   | { readonly kind: "write" }
   | { readonly kind: "lease"; readonly id: LeaseId; readonly isGrant: boolean }
   | { readonly kind: "compaction"; readonly revision: Revision }
   | { readonly kind: "enableAuth" }
-  | { readonly kind: "alarm"; readonly type: number; readonly id: EtcdId; readonly isRaised: boolean }
-  | LoggedMemberChange
+  | {
+      readonly kind: "alarm";
+      readonly type: number;
+      readonly id: HexMemberOrClusterId;
+      readonly isRaised: boolean;
+    }
+  | WalMemberChange
   /** A member publishes its name and client URLs, which it does at each start. */
-  | ({ readonly kind: "published"; readonly id: EtcdId } & Pick<MemberAttributes, "name" | "clientUrls">)
+  | ({ readonly kind: "published"; readonly id: HexMemberOrClusterId } & Pick<
+      MemberAttributes,
+      "name" | "clientUrls"
+    >)
   /** A write to a key of etcd's v2 API. */
   | { readonly kind: "v2" };
 
@@ -60,7 +68,7 @@ const ALARM_ACTION = { list: 0, raise: 1 } as const;
 const ENTRY_TYPES = { normal: 0, configuration: 1 } as const;
 
 /** Classifies a WAL entry. Returns null if it changes nothing, and throws if it is malformed. */
-export function classifyWalEntry(entry: Buffer): LoggedChange | null {
+export function classifyWalEntry(entry: Buffer): WalChange | null {
   const type = protoIntegerField(entry, 1);
   const data = findProtoField(entry, bytesTag(4))?.readBytes() ?? Buffer.alloc(0);
   if (type === ENTRY_TYPES.normal) return classifyRaftRequest(data);
@@ -75,7 +83,7 @@ export function classifyWalEntry(entry: Buffer): LoggedChange | null {
   };
 }
 
-function classifyRaftRequest(data: Buffer): LoggedChange | null {
+function classifyRaftRequest(data: Buffer): WalChange | null {
   const cursor = new MessageCursor(data);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const field = Math.floor(tag / 8);
@@ -117,14 +125,14 @@ function classifyRaftRequest(data: Buffer): LoggedChange | null {
   return null;
 }
 
-function classifyAlarmRequest(request: Buffer): LoggedChange | null {
+function classifyAlarmRequest(request: Buffer): WalChange | null {
   const action = protoIntegerField(request, 1);
   if (action === ALARM_ACTION.list) return null;
   const isRaised = action === ALARM_ACTION.raise;
   return { kind: "alarm", type: protoIntegerField(request, 3), id: protoIdField(request, 2), isRaised };
 }
 
-function decodePublishRequest(request: Buffer): LoggedChange {
+function decodePublishRequest(request: Buffer): WalChange {
   const cursor = new MessageCursor(findProtoField(request, bytesTag(2))?.readBytes() ?? Buffer.alloc(0));
   const clientUrls: string[] = [];
   let name = "";
@@ -137,7 +145,7 @@ function decodePublishRequest(request: Buffer): LoggedChange {
 }
 
 /** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */
-function classifyV2Request(request: Buffer): LoggedChange | null {
+function classifyV2Request(request: Buffer): WalChange | null {
   const [method, path] = [2, 3].map(
     (field) => findProtoField(request, bytesTag(field))?.readByteString() ?? "",
   );

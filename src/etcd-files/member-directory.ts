@@ -21,7 +21,7 @@ import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem, FileLock } from "../engine/storage/fs/file-system.ts";
 import { unusableFileError } from "../engine/storage/refusal.ts";
-import { serverPaths, listServers } from "../engine/storage/server-files.ts";
+import { serverPaths, listServerIdsOnDisk } from "../engine/storage/server-files.ts";
 import { takeLock } from "../engine/storage/server-storage.ts";
 import { readIdentities } from "../engine/storage/state-file.ts";
 import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
@@ -29,7 +29,7 @@ import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
 export const ETCD_MEMBER_DIRECTORY = "member";
 
 const PLACEHOLDER_PATH = `${ETCD_MEMBER_DIRECTORY}/snap/db`;
-const DATA_FILES_ID_FILE = "raftkv-id";
+const EXPECTED_PLACEHOLDER_ID_FILE = "raftkv-id";
 const SET_ASIDE_PREFIX = "raftkv-set-aside-";
 const DATA_FILE_PATTERN = /^(?:server_[0-9]+(?:\.json|\.json\.tmp|\.forced)?|users_[0-9]+\.jsonl|secret)$/;
 
@@ -44,9 +44,9 @@ id: `;
 const MAX_PLACEHOLDER_DB_BYTES = 1024;
 
 /** The directories that data files were moved to and restored from. Each is null if there was no such move. */
-export interface DataFileMoves {
-  readonly setAsideDirectory: string | null;
-  readonly restoredFromDirectory: string | null;
+export interface LocationsOfMovedDataFiles {
+  readonly directoryOfSetAsideFiles: string | null;
+  readonly originOfRestoredFiles: string | null;
 }
 
 /** Resolves to whether "member" holds real etcd data, rather than a placeholder, a conversion marker or empty directories. */
@@ -63,7 +63,7 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
  * path of etcd's database.
  */
 export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string): Promise<void> {
-  const path = `${directory}/${DATA_FILES_ID_FILE}`;
+  const path = `${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
 
@@ -77,10 +77,10 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
-  if (!names.includes(DATA_FILES_ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
+  if (!names.includes(EXPECTED_PLACEHOLDER_ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, idInPlaceholder] = [
-    await readDataFilesId(fs, directory),
+    await readExpectedPlaceholderId(fs, directory),
     await readPlaceholderId(fs, directory),
   ];
   // The id file is written after the placeholder. So if the id exists and the placeholder is missing, the operator
@@ -92,7 +92,11 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
     await makeDirectoryDurably(fs, dirname(`${directory}/${PLACEHOLDER_PATH}`));
     await replaceFile(fs, `${directory}/${PLACEHOLDER_PATH}`, Buffer.from(`${PLACEHOLDER_TEXT}${newId}\n`));
   }
-  await replaceFile(fs, `${directory}/${DATA_FILES_ID_FILE}`, Buffer.from(`${idInPlaceholder || newId}\n`));
+  await replaceFile(
+    fs,
+    `${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`,
+    Buffer.from(`${idInPlaceholder || newId}\n`),
+  );
 }
 
 /**
@@ -110,26 +114,26 @@ export async function reconcileWithPlaceholderDb(
   directory: string,
   newId: string,
   needsData = false,
-): Promise<DataFileMoves> {
+): Promise<LocationsOfMovedDataFiles> {
   const [own, idInPlaceholder] = [
-    await readDataFilesId(fs, directory),
+    await readExpectedPlaceholderId(fs, directory),
     await readPlaceholderId(fs, directory),
   ];
   const former = `${directory}/${SET_ASIDE_PREFIX}${idInPlaceholder}`;
   const formerNames = idInPlaceholder ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
-    if (own !== idInPlaceholder) await refuseOlderMemberFiles(fs, directory, former);
+    if (own !== idInPlaceholder) await throwIfRestoreRollsMemberBack(fs, directory, former);
     const setAside = own === idInPlaceholder ? null : await setFilesAside(fs, directory, own ?? newId);
     const idFirst = formerNames.toSorted(
-      (a, b) => Number(b === DATA_FILES_ID_FILE) - Number(a === DATA_FILES_ID_FILE),
+      (a, b) => Number(b === EXPECTED_PLACEHOLDER_ID_FILE) - Number(a === EXPECTED_PLACEHOLDER_ID_FILE),
     );
     await moveFilesDurably(fs, idFirst, former, directory);
     await fs.removeDirectory(former);
     await fs.syncDirectory(directory);
-    return { setAsideDirectory: setAside, restoredFromDirectory: former };
+    return { directoryOfSetAsideFiles: setAside, originOfRestoredFiles: former };
   }
   if (idInPlaceholder === null && own !== null && needsData && !(await hasEtcdFiles(fs, directory))) {
-    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${DATA_FILES_ID_FILE}"`;
+    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${EXPECTED_PLACEHOLDER_ID_FILE}"`;
     throw unusableFileError(
       `${directory}/${PLACEHOLDER_PATH}`,
       `it is missing, so the data would be set aside. ${how}`,
@@ -137,16 +141,16 @@ export async function reconcileWithPlaceholderDb(
   }
   if (idInPlaceholder === null)
     return {
-      setAsideDirectory: own === null ? null : await setFilesAside(fs, directory, own),
-      restoredFromDirectory: null,
+      directoryOfSetAsideFiles: own === null ? null : await setFilesAside(fs, directory, own),
+      originOfRestoredFiles: null,
     };
   const isOfOtherFiles =
     own === null
-      ? idInPlaceholder !== "" && (await listServers(fs, directory)).length === 0
+      ? idInPlaceholder !== "" && (await listServerIdsOnDisk(fs, directory)).length === 0
       : own !== idInPlaceholder;
-  if (!isOfOtherFiles) return { setAsideDirectory: null, restoredFromDirectory: null };
+  if (!isOfOtherFiles) return { directoryOfSetAsideFiles: null, originOfRestoredFiles: null };
   const why = "it is damaged, or stands for files of RaftKV that are not here, and has no data itself";
-  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${DATA_FILES_ID_FILE}"`;
+  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${EXPECTED_PLACEHOLDER_ID_FILE}"`;
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
@@ -154,7 +158,11 @@ export async function reconcileWithPlaceholderDb(
  * Throws if `former` holds older files of the member that is now in `directory`. Restoring them would lose the member's
  * later writes and votes.
  */
-async function refuseOlderMemberFiles(fs: FileSystem, directory: string, former: string): Promise<void> {
+async function throwIfRestoreRollsMemberBack(
+  fs: FileSystem,
+  directory: string,
+  former: string,
+): Promise<void> {
   const [present, older] = [await readIdentities(fs, directory), await readIdentities(fs, former)];
   const isSame = older.some(({ clusterId, serverId }) =>
     present.some((each) => each.clusterId === clusterId && each.serverId === serverId),
@@ -162,7 +170,7 @@ async function refuseOlderMemberFiles(fs: FileSystem, directory: string, former:
   if (!isSame) return;
   const why =
     "it stands for older files of the member that has run here since, and writes could be lost with them";
-  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${DATA_FILES_ID_FILE}"`;
+  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${EXPECTED_PLACEHOLDER_ID_FILE}"`;
   throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
@@ -171,13 +179,13 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
   const present = (await fs.listDirectory(directory)) ?? [];
   const names = [
     ...present.filter((name) => DATA_FILE_PATTERN.test(name)),
-    ...present.filter((name) => name === DATA_FILES_ID_FILE),
+    ...present.filter((name) => name === EXPECTED_PLACEHOLDER_ID_FILE),
   ];
   if (names.length === 0) return null;
   const aside = `${directory}/${SET_ASIDE_PREFIX}${id}`;
   const locks: FileLock[] = [];
   try {
-    for (const serverId of await listServers(fs, directory)) {
+    for (const serverId of await listServerIdsOnDisk(fs, directory)) {
       const files = serverPaths(directory, serverId);
       if ((await fs.listDirectory(files.directory)) !== null) locks.push(await takeLock(fs, files, serverId));
     }
@@ -209,8 +217,8 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
 }
 
 /** Resolves to the id that links the data files to their placeholder for etcd's database, or to null if they never had one. */
-export async function readDataFilesId(fs: FileSystem, directory: string): Promise<string | null> {
-  const bytes = await fs.readFile(`${directory}/${DATA_FILES_ID_FILE}`);
+export async function readExpectedPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
+  const bytes = await fs.readFile(`${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`);
   return (
     Buffer.from(bytes ?? [])
       .toString("latin1")

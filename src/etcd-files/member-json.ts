@@ -1,10 +1,10 @@
 /** Parses the JSON in which etcd stores a member's attributes in its database, its WAL and its snapshots. */
-import { jsonOrNull } from "../base/json-bytes.ts";
+import { parseJsonOrNull } from "../base/json-bytes.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
-import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
+import { lazyZodSchema, zod } from "../base/shapes/lazy-shape.ts";
 
-const memberJsonSchema = lazyShape((z) =>
+const memberJsonSchema = lazyZodSchema((z) =>
   z.object({
     peerURLs: z.array(z.string()).nullish(),
     clientURLs: z.array(z.string()).nullish(),
@@ -15,7 +15,7 @@ const memberJsonSchema = lazyShape((z) =>
 
 /** Parses etcd's JSON for a member. Returns null if it is invalid. */
 export function parseMember(json: string): MemberAttributes | null {
-  const member = memberJsonSchema().safeParse(jsonOrNull(json)).data;
+  const member = memberJsonSchema().safeParse(parseJsonOrNull(json)).data;
   if (member === undefined) return null;
   return {
     name: toUtf8ByteString(member.name),
@@ -29,7 +29,7 @@ export function parseMember(json: string): MemberAttributes | null {
 export function isPromotion(json: string): boolean {
   return zod()
     .object({ isPromote: zod().literal(true) })
-    .safeParse(jsonOrNull(json)).success;
+    .safeParse(parseJsonOrNull(json)).success;
 }
 
 function toUtf8ByteString(text: string): ByteString {

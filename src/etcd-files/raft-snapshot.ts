@@ -5,28 +5,28 @@
  *
  * In that store, /0/members/<id> has raftAttributes and, once the member has started, attributes. Keys of clients are under /1.
  */
-import { jsonOrNull } from "../base/json-bytes.ts";
+import { parseJsonOrNull } from "../base/json-bytes.ts";
 import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { formatEtcdId, findProtoField, protoIntegerField, type EtcdId } from "./items.ts";
+import { formatEtcdId, findProtoField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
 import { parseMember } from "./member-json.ts";
 import type { EtcdLog } from "./wal.ts";
-import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
+import { lazyZodSchema, zod } from "../base/shapes/lazy-shape.ts";
 
 export interface RaftSnapshot {
   /** The snapshot's log index, or 0 if etcd has never taken a snapshot. */
   readonly index: number;
-  readonly isLearnerById: ReadonlyMap<EtcdId, boolean>;
+  readonly learnerFlagsByMemberId: ReadonlyMap<HexMemberOrClusterId, boolean>;
   /** The members' names and URLs, from the v2 store. */
-  readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
-  readonly removedMemberIds: readonly EtcdId[];
+  readonly members: ReadonlyMap<HexMemberOrClusterId, MemberAttributes>;
+  readonly removedMemberIds: readonly HexMemberOrClusterId[];
   readonly hasV2Keys: boolean;
 }
 
-const v2StoreNodeSchema = lazyShape((z) =>
+const v2StoreNodeSchema = lazyZodSchema((z) =>
   z.object({
     Value: z.string().default(""),
     Children: z.record(z.string(), z.unknown()).nullish(),
@@ -48,7 +48,13 @@ export async function readRaftSnapshot(
     protoIntegerField(latestSnapshotRecord, 2),
   ];
   if (index === 0)
-    return { index, isLearnerById: new Map(), members: new Map(), removedMemberIds: [], hasV2Keys: false };
+    return {
+      index,
+      learnerFlagsByMemberId: new Map(),
+      members: new Map(),
+      removedMemberIds: [],
+      hasV2Keys: false,
+    };
   const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
   const content = payloadIfChecksumValid(Buffer.from((await fs.readFile(path)) ?? []));
   // From etcd 3.5 on, the WAL's snapshot record also has the ConfState, so it can stand in for a missing snapshot file.
@@ -58,12 +64,12 @@ export async function readRaftSnapshot(
   if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
   const root = zod()
     .object({ Root: zod().unknown() })
-    .safeParse(jsonOrNull(`${nestedMessage(content, 1)}`)).data?.Root;
+    .safeParse(parseJsonOrNull(`${nestedMessage(content, 1)}`)).data?.Root;
   const { 0: cluster, 1: keys } = childrenOf(root);
   const { members, removed_members: removed } = childrenOf(cluster);
   return {
     index,
-    isLearnerById: decodeConfState(configuration),
+    learnerFlagsByMemberId: decodeConfState(configuration),
     members: parseV2StoreMembers(members),
     removedMemberIds: Object.keys(childrenOf(removed)),
     hasV2Keys: Object.keys(childrenOf(keys)).length > 0,
@@ -81,8 +87,8 @@ function payloadIfChecksumValid(file: Buffer): Buffer | null {
   }
 }
 
-function decodeConfState(confState: Buffer): RaftSnapshot["isLearnerById"] {
-  const [configuration, cursor] = [new Map<EtcdId, boolean>(), new MessageCursor(confState)];
+function decodeConfState(confState: Buffer): RaftSnapshot["learnerFlagsByMemberId"] {
+  const [configuration, cursor] = [new Map<HexMemberOrClusterId, boolean>(), new MessageCursor(confState)];
   const [voter, learner] = [integerTag(1), integerTag(2)];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === voter || tag === learner)
@@ -93,7 +99,7 @@ function decodeConfState(confState: Buffer): RaftSnapshot["isLearnerById"] {
 }
 
 function parseV2StoreMembers(directory: unknown): RaftSnapshot["members"] {
-  const members = new Map<EtcdId, MemberAttributes>();
+  const members = new Map<HexMemberOrClusterId, MemberAttributes>();
   for (const [id, node] of Object.entries(childrenOf(directory))) {
     const { raftAttributes, attributes } = childrenOf(node);
     const [added, published] = [raftAttributes, attributes].map((part) =>

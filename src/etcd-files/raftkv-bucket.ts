@@ -10,7 +10,7 @@
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
-import { restoreStamps, stampFields } from "../engine/kv/state/sections.ts";
+import { restoreStamps, encodeStampStateFields } from "../engine/kv/state/sections.ts";
 import type { Stamps } from "../engine/kv/store/stamps.ts";
 import { sectionsWithEmptyStore, type FrozenStateParts } from "../engine/kv/state/kv-state.ts";
 import {
@@ -24,8 +24,8 @@ import type { SnapshotContent } from "../engine/storage/storage.ts";
 import { checksumText } from "../engine/storage/text-record.ts";
 import { boltEntryOf } from "./bbolt/bulk-writer.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import type { BoltEntry } from "./bbolt/tree-layout.ts";
-import { BUCKETS, CLUSTER_KEYS } from "./schema.ts";
+import type { BoltEntryToWrite } from "./bbolt/tree-layout.ts";
+import { BUCKETS, KEYS_IN_CLUSTER_BUCKET } from "./schema.ts";
 
 export const RAFTKV_BUCKET = "raftkv";
 
@@ -39,9 +39,9 @@ export function* raftkvBucketEntries(
   header: SnapshotHeader,
   state: FrozenStateParts,
   stampBlocks: Iterable<Buffer>,
-): Generator<BoltEntry | null, void, void> {
+): Generator<BoltEntryToWrite | null, void, void> {
   let [count, checksum] = [0, 0];
-  const lineEntry = (line: Buffer): BoltEntry => {
+  const lineEntry = (line: Buffer): BoltEntryToWrite => {
     checksum = crc32(line, checksum);
     return boltEntryOf(SNAPSHOT_LINE_KEY_PREFIX + `${count++}`.padStart(8, "0"), line);
   };
@@ -50,7 +50,7 @@ export function* raftkvBucketEntries(
   yield lineEntry(encodeSnapshotTrailer(count - 1, checksum));
   yield boltEntryOf(STORE_REVISION_KEY, Buffer.from(`${state.store.revision}`));
   if (state.store.stamps.clusterTimeMs === 0) return;
-  yield boltEntryOf(STAMPS_KEY, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
+  yield boltEntryOf(STAMPS_KEY, Buffer.from(JSON.stringify(encodeStampStateFields(state.store.stamps))));
   let number = 0;
   for (const block of stampBlocks)
     yield boltEntryOf(STAMP_BLOCK_KEY_PREFIX + `${number++}`.padStart(8, "0"), block);
@@ -104,7 +104,7 @@ export async function mergeRaftkvBucket(
     state: { ...own.state, store },
     segmentList: {
       segments: store.segments.all().map((each) => each.info()),
-      historyStart: store.historyStart,
+      oldestChangeRevision: store.oldestChangeRevision,
     },
   };
 }
@@ -115,7 +115,8 @@ export async function mergeRaftkvBucket(
  */
 export async function readRaftkvBucket(bolt: BoltReader): Promise<SnapshotContent | null> {
   // A stored cluster version shows that etcd has run on the file: "etcdutl snapshot restore" does not write one.
-  if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return null;
+  if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, KEYS_IN_CLUSTER_BUCKET.version) !== null)
+    return null;
   async function* lines(): AsyncGenerator<Uint8Array> {
     for (const { key, value } of bolt.items(RAFTKV_BUCKET)) {
       if (key.toString("latin1").startsWith(SNAPSHOT_LINE_KEY_PREFIX)) yield Buffer.from(value);

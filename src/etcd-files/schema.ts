@@ -4,13 +4,13 @@
  *   bucket           key                  value
  *   key              a revision           mvccpb.KeyValue; only its key in a deletion
  *   lease            id i64               leasepb.Lease: id, TTL, remaining TTL
- *   meta             see META_KEYS
- *   auth             see AUTH_KEYS
+ *   meta             see KEYS_IN_META_BUCKET
+ *   auth             see KEYS_IN_AUTH_BUCKET
  *   authUsers        name                 authpb.User
  *   authRoles        name                 authpb.Role
  *   members          id in hexadecimal    JSON: id, peerURLs, isLearner, name, clientURLs
  *   members_removed  id in hexadecimal    "removed"
- *   cluster          see CLUSTER_KEYS
+ *   cluster          see KEYS_IN_CLUSTER_BUCKET
  *   alarm            AlarmMember          nothing
  *
  * A revision is: main i64 | "_" | number of the change in its transaction i64 | "t" in a deletion. A snapshot is such a file,
@@ -30,7 +30,7 @@ export const BUCKETS = {
   alarm: "alarm",
 } as const;
 
-export const META_KEYS = {
+export const KEYS_IN_META_BUCKET = {
   /** u64: the index of the last log entry that was applied to the database. */
   index: "consistent_index",
   /** u64: the term of the entry at the consistent index. Written from etcd 3.5 on. */
@@ -44,14 +44,14 @@ export const META_KEYS = {
   storageVersion: "storageVersion",
 } as const;
 
-export const AUTH_KEYS = {
+export const KEYS_IN_AUTH_BUCKET = {
   /** One byte: 1 if authentication is enabled, otherwise 0. */
   isEnabled: "authEnabled",
   /** u64: the auth revision. */
   revision: "authRevision",
 } as const;
 
-export const CLUSTER_KEYS = { version: "clusterVersion" } as const;
+export const KEYS_IN_CLUSTER_BUCKET = { version: "clusterVersion" } as const;
 
 export const REVISION_KEY_BYTES = 17;
 /** The "_" between the main revision and the sub-revision. */

@@ -4,7 +4,7 @@
  * also has no members, because every restore replaces the membership.
  */
 import { createHash } from "node:crypto";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
 import type { AuthState, User } from "../engine/kv/auth/auth-state.ts";
@@ -18,10 +18,10 @@ import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { SnapshotHeader } from "../engine/storage/snapshot/snapshot-file.ts";
 import { streamBboltFile, boltEntryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
-import type { BoltEntry } from "./bbolt/tree-layout.ts";
+import type { BoltEntryToWrite } from "./bbolt/tree-layout.ts";
 import { keyBucketEntries, writeRevisionKey } from "./key-entries.ts";
 import { RAFTKV_BUCKET, raftkvBucketEntries } from "./raftkv-bucket.ts";
-import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_KEY_BYTES } from "./schema.ts";
+import { KEYS_IN_AUTH_BUCKET, BUCKETS, KEYS_IN_META_BUCKET, REVISION_KEY_BYTES } from "./schema.ts";
 
 /** The number of entries to write before yielding to the event loop. Writing them takes a few milliseconds. */
 const ENTRIES_PER_YIELD = 1024;
@@ -50,14 +50,14 @@ export function* streamEtcdSnapshot(
 function* buildEtcdBuckets(header: SnapshotHeader, state: FrozenStateParts): Steps<Buckets> {
   const { store, auth } = state;
   const pace = new WorkBudget(4 * ENTRIES_PER_YIELD);
-  const base = yield* store.versionsBeforeHistory(pace);
-  const stampBlocks = yield* store.stampBlocks(base, pace);
+  const base = yield* store.versionIdsSurvivingCompaction(pace);
+  const stampBlocks = yield* store.findRevisionStampBlocks(base, pace);
   const idAt = (at: number): bigint => toUint64(store.leases[at]?.id ?? 0);
   const leases = yield* sortedInSteps([...store.leases.keys()], (a, b) => (idAt(a) < idAt(b) ? -1 : 1), pace);
   return {
     ...Object.fromEntries(Object.values(BUCKETS).map((name) => [name, () => []])),
     [BUCKETS.key]: () => keyBucketEntries(store, base),
-    [BUCKETS.lease]: () => leases.values().map((at) => leaseEntry(store, at)),
+    [BUCKETS.lease]: () => leases.values().map((at) => boltEntryForLease(store, at)),
     [BUCKETS.meta]: () => metaEntries(header.position, store.compactedRevision),
     [BUCKETS.auth]: () => authEntries(auth),
     [BUCKETS.users]: () => userOrRoleEntries(auth.users, userFields),
@@ -66,8 +66,8 @@ function* buildEtcdBuckets(header: SnapshotHeader, state: FrozenStateParts): Ste
   };
 }
 
-function leaseEntry({ leases, leaseRemainingSeconds }: FrozenStore, at: number): BoltEntry {
-  const { id, ttlSeconds } = defined(leases[at], "the lease was frozen");
+function boltEntryForLease({ leases, leaseRemainingSeconds }: FrozenStore, at: number): BoltEntryToWrite {
+  const { id, ttlSeconds } = requireDefined(leases[at], "the lease was frozen");
   const lease = encodeMessage([
     [1, id],
     [2, ttlSeconds],
@@ -76,24 +76,26 @@ function leaseEntry({ leases, leaseRemainingSeconds }: FrozenStore, at: number):
   return boltEntryOf(encodeUint64(id).toString("latin1"), lease);
 }
 
-function metaEntries({ index, term }: LogPosition, compactedRevision: Revision): readonly BoltEntry[] {
+function metaEntries({ index, term }: LogPosition, compactedRevision: Revision): readonly BoltEntryToWrite[] {
   const compacted = Buffer.alloc(REVISION_KEY_BYTES);
   writeRevisionKey(compacted, 0, compactedRevision, 0);
   const compactions =
-    compactedRevision > 0 ? [META_KEYS.finishedCompaction, META_KEYS.scheduledCompaction] : [];
+    compactedRevision > 0
+      ? [KEYS_IN_META_BUCKET.finishedCompaction, KEYS_IN_META_BUCKET.scheduledCompaction]
+      : [];
   return [
     // Without this key, etcd 3.6 cannot tell the storage version.
-    boltEntryOf(META_KEYS.configuration, Buffer.from('{"auto_leave":false}')),
-    boltEntryOf(META_KEYS.index, encodeUint64(index)),
+    boltEntryOf(KEYS_IN_META_BUCKET.configuration, Buffer.from('{"auto_leave":false}')),
+    boltEntryOf(KEYS_IN_META_BUCKET.index, encodeUint64(index)),
     ...compactions.map((key) => boltEntryOf(key, compacted)),
-    boltEntryOf(META_KEYS.term, encodeUint64(term)),
+    boltEntryOf(KEYS_IN_META_BUCKET.term, encodeUint64(term)),
   ];
 }
 
-function authEntries({ isEnabled, revision }: AuthState): readonly BoltEntry[] {
+function authEntries({ isEnabled, revision }: AuthState): readonly BoltEntryToWrite[] {
   return [
-    boltEntryOf(AUTH_KEYS.isEnabled, Buffer.of(Number(isEnabled))),
-    boltEntryOf(AUTH_KEYS.revision, encodeUint64(revision)),
+    boltEntryOf(KEYS_IN_AUTH_BUCKET.isEnabled, Buffer.of(Number(isEnabled))),
+    boltEntryOf(KEYS_IN_AUTH_BUCKET.revision, encodeUint64(revision)),
   ];
 }
 
@@ -101,7 +103,7 @@ function authEntries({ isEnabled, revision }: AuthState): readonly BoltEntry[] {
 function* userOrRoleEntries<T>(
   named: ReadonlyMap<ByteString, T>,
   fieldsOf: (item: T) => readonly Field[],
-): Generator<BoltEntry, void, void> {
+): Generator<BoltEntryToWrite, void, void> {
   for (const name of [...named.keys()].toSorted()) {
     yield boltEntryOf(name, encodeMessage([[1, name], ...fieldsOf(named.get(name) as T)]));
   }

@@ -10,23 +10,23 @@
 import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
-import type { FileSystem, ReadFile } from "../engine/storage/fs/file-system.ts";
+import type { FileSystem, ReadableFile } from "../engine/storage/fs/file-system.ts";
 import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
-import { findProtoField, protoIdField, protoIntegerField, type EtcdId } from "./items.ts";
-import { classifyWalEntry, type LoggedChange } from "./logged-change.ts";
+import { findProtoField, protoIdField, protoIntegerField, type HexMemberOrClusterId } from "./items.ts";
+import { classifyWalEntry, type WalChange } from "./logged-change.ts";
 
 const WAL_FILE_PATTERN = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
 const FRAME_HEADER_BYTES = 8;
 const WAL_RECORD_TYPES = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
-const KINDS_KEPT_EVEN_IF_APPLIED: ReadonlySet<LoggedChange["kind"]> = new Set([
+const CHANGE_KINDS_TO_ALWAYS_COLLECT: ReadonlySet<WalChange["kind"]> = new Set([
   "member",
   "published",
   "alarm",
 ]);
 
 export interface EtcdLog {
-  readonly memberId: EtcdId;
-  readonly clusterId: EtcdId;
+  readonly memberId: HexMemberOrClusterId;
+  readonly clusterId: HexMemberOrClusterId;
   /** The newest walpb.Snapshot: index, term, and from 3.5 on the members. */
   readonly latestSnapshotRecord: Buffer;
   /** The highest log index that is known to be committed. */
@@ -35,7 +35,7 @@ export interface EtcdLog {
    * The changes after the database's consistent index. Membership changes, published names and alarms are included at
    * any index.
    */
-  readonly changes: readonly (LoggedChange & { readonly index: number })[];
+  readonly changes: readonly (WalChange & { readonly index: number })[];
   /** Whether a client has written a key through etcd's v2 API. Such keys are not stored in the bbolt database. */
   readonly hasV2Keys: boolean;
   /** Where the next record would be written. */
@@ -71,7 +71,7 @@ export async function readEtcdWal(
     const isNext = nameParts[at]?.[0] === (nameParts[0]?.[0] ?? 0) + at;
     try {
       if (file === null || !isNext) throw corruptionError(path, 0, "a file of the log is missing");
-      end = { path, offset: await reader.read(path, file, at >= firstChecked) };
+      end = { path, offset: await reader.readFileAndGetEndOffset(path, file, at >= firstChecked) };
     } finally {
       await file?.close();
     }
@@ -97,7 +97,7 @@ function corruptionError(path: string, offset: number, what: string): RaftKvErro
 class EtcdWalReader {
   metadataRecord: Buffer | null = null;
   latestSnapshotRecord: Buffer | null = null;
-  readonly changes: (LoggedChange & { readonly index: number })[] = [];
+  readonly changes: (WalChange & { readonly index: number })[] = [];
   hasV2Keys = false;
   commitIndex: number;
   readonly #appliedIndex: number;
@@ -110,7 +110,7 @@ class EtcdWalReader {
   }
 
   /** Reads one WAL file, verifying CRCs if `checks` is set. Resolves to the offset after its last record. */
-  async read(path: string, file: ReadFile, checks: boolean): Promise<number> {
+  async readFileAndGetEndOffset(path: string, file: ReadableFile, checks: boolean): Promise<number> {
     let [chunk, start]: [Buffer, number] = [Buffer.alloc(0), 0];
     const load = async (offset: number, length: number): Promise<void> => {
       if (offset + length > file.size) throw corruptionError(path, offset, "this record is cut short");
@@ -173,7 +173,10 @@ class EtcdWalReader {
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = classifyWalEntry(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
-    else if (change !== null && (KINDS_KEPT_EVEN_IF_APPLIED.has(change.kind) || index > this.#appliedIndex))
+    else if (
+      change !== null &&
+      (CHANGE_KINDS_TO_ALWAYS_COLLECT.has(change.kind) || index > this.#appliedIndex)
+    )
       this.changes.push({ ...change, index });
   }
 }

@@ -39,9 +39,9 @@ export interface RelayedCall {
   /** Sends a request to the cluster. Rejects with GrpcError. */
   readonly sendUpstream: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
   /** Returns whether the call is read-only. Called only for large responses. */
-  readonly isRead: () => boolean;
+  readonly isReadOnly: () => boolean;
   /** Rewrites the request to resume at another member. null if the method cannot resume. */
-  readonly rewriteForResume: ReadRevisionRewriter | null;
+  readonly rewriteRequestToResume: ReadRevisionRewriter | null;
 }
 
 /**
@@ -49,13 +49,13 @@ export interface RelayedCall {
  * process.
  */
 export async function relayAnswer(relayed: RelayedCall): Promise<void> {
-  const { call, request, sendUpstream, isRead, rewriteForResume } = relayed;
+  const { call, request, sendUpstream, isReadOnly, rewriteRequestToResume } = relayed;
   const isBuffered = (bytes: number): boolean =>
     bytes <= MAX_BUFFERED_BYTES ||
-    (bytes <= MAX_BUFFERED_NON_RESUMABLE_BYTES && rewriteForResume === null && isRead());
+    (bytes <= MAX_BUFFERED_NON_RESUMABLE_BYTES && rewriteRequestToResume === null && isReadOnly());
   const takesWhole = (bytes: number): boolean =>
     bytes <= SMALL_RESPONSE_BYTES ||
-    (isBuffered(bytes) && (!isRead() || call.memory.reserveProxiedResponse(bytes, request.length)));
+    (isBuffered(bytes) && (!isReadOnly() || call.memory.reserveForProxiedResponse(bytes, request.length)));
   try {
     for (let hasOwnConnection = false; ;) {
       const answer = await sendUpstream(request, {
@@ -66,17 +66,17 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         sendMessage(call, answer);
         break;
       }
-      const isLong = !isBuffered(answer.byteLength);
+      const isLong = !isBuffered(answer.totalMessageBytes);
       // When memory is short, a read's response is dropped and fetched again later. That is impossible for a write, so
       // its response buffer is charged to the memory budget as part of the request.
       if (isLong)
-        call.memory.reserveProxiedResponse(
+        call.memory.reserveForProxiedResponse(
           LARGE_RESPONSE_WINDOW_BYTES,
-          request.length + (isRead() ? 0 : LARGE_RESPONSE_WINDOW_BYTES),
+          request.length + (isReadOnly() ? 0 : LARGE_RESPONSE_WINDOW_BYTES),
         );
-      if (isLong && (hasOwnConnection || !isRead())) {
+      if (isLong && (hasOwnConnection || !isReadOnly())) {
         await streamResponseToClient(relayed, answer).catch((error: unknown) => {
-          if (error instanceof GrpcError && isDataLoss(error)) call.abortMidMessage(error, isRead());
+          if (error instanceof GrpcError && isDataLoss(error)) call.abortMidMessage(error, isReadOnly());
           throw error;
         });
         break;
@@ -96,24 +96,29 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
 /** The length and checksum of the response bytes sent so far, excluding the header, which differs between members. */
 interface RelayProgress {
   relayedBytes: number;
-  checksum: number;
+  checksumOfRelayedBytes: number;
 }
 
 async function streamResponseToClient(
-  { call, request, sendUpstream, isRead, rewriteForResume }: RelayedCall,
+  { call, request, sendUpstream, isReadOnly, rewriteRequestToResume }: RelayedCall,
   first: StreamedResponse,
 ): Promise<void> {
   const header = encodedHeaderField(first);
-  const sent: RelayProgress = { relayedBytes: 0, checksum: 0 };
-  call.send(Buffer.concat([lengthPrefixOf(first.byteLength), header]));
+  const sent: RelayProgress = { relayedBytes: 0, checksumOfRelayedBytes: 0 };
+  call.send(Buffer.concat([lengthPrefixOf(first.totalMessageBytes), header]));
   for (
     let answer = first, continuations = 0;
     !(await relayRemainingBytes(call, answer, sent));
     continuations++
   ) {
-    if (call.isOver || rewriteForResume === null || !isRead() || continuations === MAX_RESUME_ATTEMPTS)
+    if (
+      call.isOver ||
+      rewriteRequestToResume === null ||
+      !isReadOnly() ||
+      continuations === MAX_RESUME_ATTEMPTS
+    )
       throw ANSWER_LOST_ERROR;
-    const again = rewriteForResume(request, encodedResponseRevision(header));
+    const again = rewriteRequestToResume(request, encodedResponseRevision(header));
     const next = await sendUpstream(again, {
       shouldBuffer: () => false,
       usesDedicatedConnection: true,
@@ -123,7 +128,8 @@ async function streamResponseToClient(
     });
     if (next instanceof Uint8Array) throw ANSWER_LOST_ERROR;
     answer = next;
-    if (next.byteLength - encodedHeaderField(next).length === first.byteLength - header.length) continue;
+    if (next.totalMessageBytes - encodedHeaderField(next).length === first.totalMessageBytes - header.length)
+      continue;
     next.call.cancel();
     throw ANSWER_LOST_ERROR;
   }
@@ -139,9 +145,9 @@ async function relayRemainingBytes(
   sent: RelayProgress,
 ): Promise<boolean> {
   let headerBytes = encodedHeaderField(answer).length;
-  const skipped: RelayProgress = { relayedBytes: 0, checksum: 0 };
+  const skipped: RelayProgress = { relayedBytes: 0, checksumOfRelayedBytes: 0 };
   const knownBytes = sent.relayedBytes;
-  const knownChecksum = sent.checksum;
+  const knownChecksum = sent.checksumOfRelayedBytes;
   try {
     for await (const chunk of answer.chunks()) {
       const body = chunk.subarray(headerBytes);
@@ -149,7 +155,7 @@ async function relayRemainingBytes(
       const known = body.subarray(0, knownBytes - skipped.relayedBytes);
       advanceProgress(skipped, known);
       if (known.length === body.length) continue;
-      if (skipped.checksum !== knownChecksum || call.isOver) throw ANSWER_LOST_ERROR;
+      if (skipped.checksumOfRelayedBytes !== knownChecksum || call.isOver) throw ANSWER_LOST_ERROR;
       const rest = body.subarray(known.length);
       advanceProgress(sent, rest);
       call.send(rest);
@@ -167,7 +173,7 @@ async function relayRemainingBytes(
 function advanceProgress(progress: RelayProgress, bytes: Buffer): void {
   if (bytes.length === 0) return;
   progress.relayedBytes += bytes.length;
-  progress.checksum = crc32(bytes, progress.checksum);
+  progress.checksumOfRelayedBytes = crc32(bytes, progress.checksumOfRelayedBytes);
 }
 
 /** Returns the response's encoded `header` field, including its protobuf tag. The result is empty if there is no header. */

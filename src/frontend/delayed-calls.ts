@@ -1,11 +1,11 @@
 /** Tracks calls that a member's rate limit is delaying. They release their reserved memory, so that other calls can proceed. */
-import { announceDelay, BACKLOG_FULL_HEADER } from "../api/limits/delay-notice.ts";
-import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
+import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "../api/limits/delay-notice.ts";
+import type { ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 
-export type DelayedCaller = Pick<ServerCall, "memory" | "sendHeaders">;
+export type RateLimitedCall = Pick<ServerCall, "memory" | "sendHeaders">;
 
 /** A rate-limited call is not retried if its client has less time left than this. */
 const MIN_REMAINING_MS_FOR_RETRY = 1000;
@@ -14,7 +14,7 @@ export class DelayedCalls {
   readonly #maxCalls: number;
   readonly #maxBytes: number;
   /** The delayed calls, each with the size of its request. */
-  readonly #requestBytesByCall = new Map<DelayedCaller, number>();
+  readonly #requestBytesByCall = new Map<RateLimitedCall, number>();
   #totalRequestBytes = 0;
 
   /**
@@ -26,31 +26,31 @@ export class DelayedCalls {
     this.#maxBytes = maxBytes;
   }
 
-  /** Returns `metadata`, with `BACKLOG_FULL_HEADER` added if too many calls are delayed. */
+  /** Returns `metadata`, with `TOO_MANY_DELAYED_CALLS_HEADER` added if too many calls are delayed. */
   withBacklogHeaderIfFull(metadata: Metadata): Metadata {
     const isCrowded =
       this.#requestBytesByCall.size >= this.#maxCalls || this.#totalRequestBytes >= this.#maxBytes;
-    return isCrowded ? [...metadata, [BACKLOG_FULL_HEADER, "1"]] : metadata;
+    return isCrowded ? [...metadata, [TOO_MANY_DELAYED_CALLS_HEADER, "1"]] : metadata;
   }
 
-  add(caller: DelayedCaller, bytes: number): void {
+  add(caller: RateLimitedCall, bytes: number): void {
     if (this.#requestBytesByCall.has(caller)) return;
     this.#requestBytesByCall.set(caller, bytes);
     this.#totalRequestBytes += bytes;
 
     // Stop releasing memory once the delayed calls are far beyond the limits, so that memory use stays bounded. That
-    // can happen because members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls.
+    // can happen because members of release 0.3 ignore TOO_MANY_DELAYED_CALLS_HEADER and keep delaying calls.
     if (
       this.#requestBytesByCall.size > 1.5 * this.#maxCalls ||
       this.#totalRequestBytes > 1.5 * this.#maxBytes
     )
       return;
     caller.memory.releaseHandlerMemory();
-    announceDelay(caller);
+    notifyClientOfRateLimitDelay(caller);
   }
 
   /** Stops tracking a call, and returns whether it had been delayed. */
-  remove(caller: DelayedCaller): boolean {
+  remove(caller: RateLimitedCall): boolean {
     const bytes = this.#requestBytesByCall.size === 0 ? undefined : this.#requestBytesByCall.get(caller);
     if (bytes === undefined) return false;
     this.#totalRequestBytes -= bytes;
@@ -64,7 +64,7 @@ export class DelayedCalls {
  */
 export function shouldRetryRateLimited(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,
-  { status }: FrontendReply,
+  { status }: ReplyFromFrontend,
 ): boolean {
   const isRefused = status !== undefined && reasonOf(status) === "overloaded";
   return isRefused && !isOver && (remainingMs ?? Infinity) > MIN_REMAINING_MS_FOR_RETRY;

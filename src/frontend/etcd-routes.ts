@@ -5,24 +5,24 @@
  *   a blocking call     such as Lock is repeated at the next leader (waiting-calls.ts).
  *   a stream            resumes at the next leader where it left off (stream-relay.ts).
  */
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
-import { RANGE_REQUEST, TXN_REQUEST } from "../engine/kv/txn/etcd-fields.ts";
+import { RANGE_REQUEST_FIELDS, TXN_REQUEST_FIELDS } from "../engine/kv/txn/etcd-fields.ts";
 import { REQUEST_OP_FIELDS } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
-import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import { streamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
+import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
 import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
 import { ANSWER_LOST_ERROR, etcdError, NOT_PROPOSED_ERROR } from "../net/wire/etcd-errors.ts";
-import { isServing } from "../api/http/probes.ts";
-import { healthWatchMethod } from "../api/etcd/cluster/health-service.ts";
+import { isServingAndHasLeader } from "../api/http/probes.ts";
+import { createHealthWatchMethod } from "../api/etcd/cluster/health-service.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
+import type { ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
 import {
   rangeRequestAtRevision,
   txnRequestAtRevision,
@@ -31,7 +31,7 @@ import {
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
 import { ignoreGrpcError, LeaderStreamRelay, type RelayAttempt } from "./leader-streams.ts";
 import { pagedRangeMethod } from "./paged-range.ts";
-import { RelayedRenewals } from "./relayed-renewals.ts";
+import { RelayedLeaseKeepAlives } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
 import { isWrite, BUFFER_WHOLE_RESPONSE, type ForwardedCallKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
@@ -45,7 +45,7 @@ import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 /** Returns whether a valid TxnRequest is read-only, including its nested transactions. */
 function isReadOnlyTxn(request: MessageCursor): boolean {
   for (let tag = request.nextTag(); tag !== null; tag = request.nextTag()) {
-    if (tag !== bytesTag(TXN_REQUEST.success) && tag !== bytesTag(TXN_REQUEST.failure)) {
+    if (tag !== bytesTag(TXN_REQUEST_FIELDS.success) && tag !== bytesTag(TXN_REQUEST_FIELDS.failure)) {
       request.skip(tag & 7);
       continue;
     }
@@ -61,7 +61,7 @@ function isReadOnlyTxn(request: MessageCursor): boolean {
 
 /** Returns the field `serializable` of a RangeRequest. */
 const isSerializable = (request: MessageCursor): boolean =>
-  request.seekToTag(integerTag(RANGE_REQUEST.serializable)) && request.readInteger() !== 0;
+  request.seekToTag(integerTag(RANGE_REQUEST_FIELDS.serializable)) && request.readInteger() !== 0;
 
 type RequestClassifier = (request: MessageCursor) => ForwardedCallKind;
 
@@ -78,7 +78,7 @@ const REQUEST_CLASSIFIERS: Readonly<Record<string, RequestClassifier>> = {
   [RPC.Maintenance.Alarm.path]: (request) => (decodeAlarmAction(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
-const READ_REWRITERS_BY_PATH: ReadonlyMap<string, ReadRevisionRewriter> = new Map([
+const REVISION_REWRITERS_BY_RPC_PATH: ReadonlyMap<string, ReadRevisionRewriter> = new Map([
   [RPC.KV.Range.path, rangeRequestAtRevision],
   [RPC.KV.Txn.path, txnRequestAtRevision],
 ]);
@@ -86,7 +86,7 @@ const READ_REWRITERS_BY_PATH: ReadonlyMap<string, ReadRevisionRewriter> = new Ma
 export function etcdRoutes(
   router: Router,
   current: CurrentCluster,
-  queue: TurnQueue,
+  queue: FairScheduler,
 ): readonly ServedMethod[] {
   const leaders = new LeaderStreamRelay(current);
   const pass = async (
@@ -101,7 +101,7 @@ export function etcdRoutes(
   };
   const route = (path: string, kindOf: (request: Buffer) => ForwardedCallKind): ServedMethod => {
     // Reserve memory in advance, because the member sends its response whether or not the client can receive it.
-    const answerSize = responseSizeEstimator(defined(METHODS.get(path), path));
+    const answerSize = responseSizeEstimator(requireDefined(METHODS.get(path), path));
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
       if (path === RPC.Auth.Authenticate.path && request.length < CALL_OVERHEAD_BYTES)
@@ -118,8 +118,8 @@ export function etcdRoutes(
         call,
         request,
         sendUpstream: ask,
-        isRead,
-        rewriteForResume: READ_REWRITERS_BY_PATH.get(path) ?? null,
+        isReadOnly: isRead,
+        rewriteRequestToResume: REVISION_REWRITERS_BY_RPC_PATH.get(path) ?? null,
       });
     };
     return [path, unary(serve, queue, answerSize)];
@@ -137,7 +137,10 @@ export function etcdRoutes(
       ];
     }
     if (frontend !== "byRequest") return [route(path, () => frontend)];
-    const kindOf = defined(REQUEST_CLASSIFIERS[path], `nothing tells the kind of a request to ${path}`);
+    const kindOf = requireDefined(
+      REQUEST_CLASSIFIERS[path],
+      `nothing tells the kind of a request to ${path}`,
+    );
     return [route(path, (request) => decodeWithinLimits(request, kindOf))];
   };
   return [
@@ -148,12 +151,12 @@ export function etcdRoutes(
         pass(RPC.KV.Range.path, request, call, decodeWithinLimits(request, classifyRange)),
       ),
     ],
-    healthWatchMethod(() => isServing(current), queue),
+    createHealthWatchMethod(() => isServingAndHasLeader(current), queue),
     [RPC.Election.Observe.path, relayBlockingCall(leaders, RPC.Election.Observe.path)],
-    [RPC.Maintenance.Snapshot.path, streaming((stream) => relaySnapshot(leaders, stream))],
+    [RPC.Maintenance.Snapshot.path, streamingMethod((stream) => relaySnapshot(leaders, stream))],
     [
       RPC.Lease.LeaseKeepAlive.path,
-      relayStream(leaders, RPC.Lease.LeaseKeepAlive.path, () => new RelayedRenewals()),
+      relayStream(leaders, RPC.Lease.LeaseKeepAlive.path, () => new RelayedLeaseKeepAlives()),
     ],
     [RPC.Watch.Watch.path, relayStream(leaders, RPC.Watch.Watch.path, () => new RelayedWatches())],
   ];
@@ -184,7 +187,11 @@ async function relaySnapshot(leaders: LeaderStreamRelay, stream: ServerStream): 
 }
 
 /** Returns what etcd would answer to a call that no leader has served. */
-function unservedCallError({ code }: FrontendReply, kind: ForwardedCallKind, call: ServerCall): GrpcError {
+function unservedCallError(
+  { code }: ReplyFromFrontend,
+  kind: ForwardedCallKind,
+  call: ServerCall,
+): GrpcError {
   if (code === "NO_CLUSTER") return etcdError("no leader");
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");

@@ -6,7 +6,7 @@ import type { Authenticator } from "../auth/identity.ts";
 import { selfCommand } from "../base/process/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
-import { findCluster, seedAddresses, type Seed } from "./seed-search.ts";
+import { findCluster, seedAddresses, type SeedServer } from "./seed-search.ts";
 import type { Config } from "../base/config/config.ts";
 import { listenHosts } from "../base/config/peers.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
@@ -33,17 +33,17 @@ import { methodPathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import {
   frontEndService,
-  refusingServerManager,
+  createDisabledServerManager,
   type ServerManager,
 } from "../api/native/frontend-service.ts";
 import { MembershipProxy } from "../leader-proxy/membership.ts";
-import { routerKeyHandlers, Router } from "./router.ts";
-import { comparisonHandler } from "../api/native/member-comparison.ts";
+import { createGetAndPutHandlers, Router } from "./router.ts";
+import { createCompareMembersHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
 import { journalService } from "../api/journal/journal-service.ts";
-import { reportNoLeaderFailures } from "./unsent-calls.ts";
+import { reportFailuresForLackOfLeader } from "./unsent-calls.ts";
 import type { CallerRights } from "../../proto/raft.ts";
-import type { ForcedStart } from "../server/lifecycle/model/intent.ts";
+import type { ForceNewClusterIntent } from "../server/lifecycle/model/intent.ts";
 
 /** The interval at which the cluster's member list is refreshed in the background. */
 const MEMBER_REFRESH_INTERVAL_MS = 2000;
@@ -65,7 +65,7 @@ export interface FrontendOptions extends CommonFrontendOptions, Pick<SupervisorO
    */
   readonly initialServerCount: number | null;
   /** The settings of --force-new-cluster, which starts the server with the most complete log as a one-member cluster. */
-  readonly forced?: ForcedStart | null;
+  readonly forced?: ForceNewClusterIntent | null;
   readonly version: string;
   readonly pages?: WebPageHandler;
   /** Aborting this signal cancels the frontend's startup, and stops any servers started so far. */
@@ -98,7 +98,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
   const current = new CurrentCluster(authenticator, {
     onMembers: (cluster) => {
       supervisor.recordMembers(cluster);
-      agent?.setCluster(cluster);
+      agent?.ensureRunningForCluster(cluster);
     },
   });
   const supervisor = new Supervisor({
@@ -109,7 +109,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     logger: createLogger("frontend", "supervisor"),
     onClusterChanged: (cluster) => {
       current.set(cluster);
-      if (cluster !== null && cluster !== "changing") agent?.setCluster(cluster);
+      if (cluster !== null && cluster !== "changing") agent?.ensureRunningForCluster(cluster);
     },
     timings: options.timings ?? {},
     sharesMachine: options.sharesMachine,
@@ -157,7 +157,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
 
 export interface RoutingFrontendOptions extends CommonFrontendOptions {
   /** The server addresses at which to look for the cluster. Must not be empty. */
-  readonly seeds: readonly Seed[];
+  readonly seeds: readonly SeedServer[];
   readonly version: string;
   readonly pages?: WebPageHandler;
 }
@@ -166,11 +166,11 @@ export interface RoutingFrontendOptions extends CommonFrontendOptions {
  * Starts a frontend that only routes. It serves at once; calls wait until the cluster is found. Rejects with RaftKvError
  * "io" if the port is in use.
  */
-export async function startRoutingFrontend(options: RoutingFrontendOptions): Promise<Frontend> {
+export async function startFrontendWithoutSupervisor(options: RoutingFrontendOptions): Promise<Frontend> {
   const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
-  const serving = await startFrontendServices(options, current, refusingServerManager("frontend"));
+  const serving = await startFrontendServices(options, current, createDisabledServerManager("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
     const cluster = await findCluster(authenticator.dialer, seeds, logger, stop.signal);
@@ -213,7 +213,7 @@ async function startFrontendServices(
     listenHosts: hosts,
     isEncrypted,
     problems: (isUrgent) => current.problems(isUrgent),
-    metrics: () => [...calls.read(), ...certificates.metrics()],
+    metrics: () => [...calls.collect(), ...certificates.metrics()],
     serveGrpc: (connection) => rpcServer.serve(connection),
     pages,
   });
@@ -247,16 +247,16 @@ async function startFrontendServices(
     guard: config.tls.clientPortFiles?.ca === config.tls.peerFiles?.ca ? guard : withoutPeerPrivileges(guard),
   });
   const service = frontEndService({
-    timeline: journalService(current, null).Timeline,
+    handleTimelineRpc: journalService(current, null).Timeline,
     currentCluster: current,
-    keyHandlers: routerKeyHandlers(router),
-    compareMembers: comparisonHandler(current, systemClock, null),
+    keyHandlers: createGetAndPutHandlers(router),
+    handleCompareMembersRpc: createCompareMembersHandler(current, systemClock, null),
     membership,
     serverManager: servers,
     version,
     certificates,
     authorizeServerControl: authorizeStart,
-    rightsFromUserFiles: savedRightsOf,
+    rightsFromLocallySavedUsers: savedRightsOf,
   });
   rpcServer.addService("FrontEnd", service);
   rpcServer.addService("Journal", journalService(current, null));
@@ -266,7 +266,7 @@ async function startFrontendServices(
   await rpcServer.listen(hosts, config.frontEnd.port);
   const unwatchCertificates = certificates.start();
   const refreshing = setInterval(
-    () => void current.refresh().then(() => reportNoLeaderFailures(router, current)),
+    () => void current.refresh().then(() => reportFailuresForLackOfLeader(router, current)),
     MEMBER_REFRESH_INTERVAL_MS,
   );
   return {

@@ -8,18 +8,18 @@ import type { ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { GUARANTEED_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import { WILL_RETRY_HEADER } from "../api/etcd/locks/queue.ts";
+import { FRONTEND_WILL_RETRY_HEADER } from "../api/etcd/locks/queue.ts";
 import { shouldRetryForwardedCall } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import type { ServerClient } from "../leader-proxy/server-clients.ts";
+import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { UpstreamStream } from "./upstream.ts";
 
 /** How long a stream waits for a leader. After that, a call with etcd's "hasleader" metadata fails with "no leader". */
 const LEADER_WAIT_MS = 5000;
 /** How long to wait for a leader before falling back to another member, for calls that any member can serve. */
-const LEADER_WAIT_BEFORE_FALLBACK_MS = 1000;
+const FALL_BACK_TO_FOLLOWER_AFTER_MS = 1000;
 const MAX_RELAY_ATTEMPTS = 3;
 /** An upstream call that lasts this long resets the reconnect backoff. One that fails sooner increases it. */
 const BACKOFF_RESET_AFTER_MS = 1000;
@@ -40,10 +40,10 @@ const STREAM_WINDOW_BYTES = 64 * 1024;
 const MAX_SHARED_STREAMS_PER_CLIENT = 16;
 
 interface UpstreamConnection {
-  readonly memberClient: ServerClient;
+  readonly memberClient: MemberRpcClient;
   readonly streamClient: GrpcClient;
   /** The client connection to which this upstream connection is dedicated, or null if it is shared. */
-  readonly dedicatedToClient: ByteStream | null;
+  readonly owningClientConnection: ByteStream | null;
   openStreamCount: number;
 }
 
@@ -62,7 +62,7 @@ export class LeaderStreamRelay {
   readonly #currentCluster: CurrentCluster;
   readonly #connections = new Set<UpstreamConnection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
-  readonly #sharedStreamCountByClient = new WeakMap<ByteStream, number>();
+  readonly #streamCountsOnSharedConnections = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
     this.#currentCluster = current;
@@ -81,13 +81,13 @@ export class LeaderStreamRelay {
       if (cluster.closed) throw etcdError("server stopped");
       const leader = await cluster.waitForLeader(deadlineIn(LEADER_WAIT_MS));
       if (signal.aborted) return;
-      const client = leader === null ? null : cluster.client(leader.id);
+      const client = leader === null ? null : cluster.clientForMember(leader.id);
       if (leader === null || client === null) {
         if (needsLeader && !cluster.closed) throw etcdError("no leader");
         continue;
       }
       const begunAtMs = performance.now();
-      if (await this.#relayOnce({ call, signal }, client, path, relay)) return;
+      if (await this.#tryRelayToMember({ call, signal }, client, path, relay)) return;
       cluster.forgetLeader(leader);
       shortCalls = performance.now() - begunAtMs > BACKOFF_RESET_AFTER_MS ? 0 : shortCalls + 1;
       await Bun.sleep(backoffMs(RELAY_RETRY_BACKOFF, shortCalls + 1));
@@ -103,25 +103,25 @@ export class LeaderStreamRelay {
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
     for (let attempt = 0; attempt < MAX_RELAY_ATTEMPTS && !client.signal.aborted; attempt++) {
-      const leader = await cluster.waitForLeader(deadlineIn(LEADER_WAIT_BEFORE_FALLBACK_MS));
+      const leader = await cluster.waitForLeader(deadlineIn(FALL_BACK_TO_FOLLOWER_AFTER_MS));
       const id = leader?.id ?? (await findMostUpToDateMember(cluster));
-      const member = id === null ? null : cluster.client(id);
-      if (member !== null && (await this.#relayOnce(client, member, path, relay, needsLeader))) return;
+      const member = id === null ? null : cluster.clientForMember(id);
+      if (member !== null && (await this.#tryRelayToMember(client, member, path, relay, needsLeader))) return;
       if (leader !== null) cluster.forgetLeader(leader);
     }
     throw etcdError("no leader");
   }
 
   /** Relays the call to one member. Resolves to false if the upstream call broke off and should be retried. */
-  async #relayOnce(
+  async #tryRelayToMember(
     { call, signal }: DownstreamCall,
-    member: ServerClient,
+    member: MemberRpcClient,
     path: string,
     relay: RelayAttempt,
     needsLeader = true,
   ): Promise<boolean> {
     const isShared =
-      (this.#sharedStreamCountByClient.get(call.connection) ?? 0) < MAX_SHARED_STREAMS_PER_CLIENT;
+      (this.#streamCountsOnSharedConnections.get(call.connection) ?? 0) < MAX_SHARED_STREAMS_PER_CLIENT;
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#adjustSharedStreamCount(call.connection, 1);
     connection.openStreamCount += 1;
@@ -129,7 +129,7 @@ export class LeaderStreamRelay {
     // member.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
-      [WILL_RETRY_HEADER, "1"],
+      [FRONTEND_WILL_RETRY_HEADER, "1"],
       ...this.#currentCluster.authenticator.forwardingCredentialsOf(call)(member.address),
     ];
     const options = { timeoutMs: Infinity, metadata };
@@ -152,12 +152,15 @@ export class LeaderStreamRelay {
   }
 
   #adjustSharedStreamCount(client: ByteStream, streams: number): void {
-    this.#sharedStreamCountByClient.set(client, (this.#sharedStreamCountByClient.get(client) ?? 0) + streams);
+    this.#streamCountsOnSharedConnections.set(
+      client,
+      (this.#streamCountsOnSharedConnections.get(client) ?? 0) + streams,
+    );
   }
 
-  #connectionTo(member: ServerClient, owner: ByteStream | null): UpstreamConnection {
+  #connectionTo(member: MemberRpcClient, owner: ByteStream | null): UpstreamConnection {
     for (const connection of this.#connections) {
-      const isSuitable = connection.dedicatedToClient === owner && connection.memberClient === member;
+      const isSuitable = connection.owningClientConnection === owner && connection.memberClient === member;
       if (isSuitable && connection.openStreamCount < MAX_STREAMS_PER_CONNECTION) return connection;
     }
     const client = member.dialer.newClient(member.address, {
@@ -168,7 +171,7 @@ export class LeaderStreamRelay {
     const connection = {
       memberClient: member,
       streamClient: client,
-      dedicatedToClient: owner,
+      owningClientConnection: owner,
       openStreamCount: 0,
     };
     this.#connections.add(connection);
@@ -183,7 +186,7 @@ export class LeaderStreamRelay {
     connection.openStreamCount -= 1;
     if (connection.openStreamCount > 0) return;
     if (
-      connection.dedicatedToClient === null &&
+      connection.owningClientConnection === null &&
       this.#connectionTo(connection.memberClient, null) === connection
     )
       return;
@@ -194,7 +197,7 @@ export class LeaderStreamRelay {
 
 /** Resolves to the member with the highest applied index, or to null if none responds. */
 async function findMostUpToDateMember(cluster: ClusterConnection): Promise<MemberId | null> {
-  const answers = (await cluster.statuses(LEADER_WAIT_BEFORE_FALLBACK_MS)).flatMap(
+  const answers = (await cluster.fetchAllStatuses(FALL_BACK_TO_FOLLOWER_AFTER_MS)).flatMap(
     ({ status }) => status ?? [],
   );
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;

@@ -1,9 +1,9 @@
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
-import type { ServerClient } from "../leader-proxy/server-clients.ts";
+import type { MemberRpcClient } from "../leader-proxy/server-clients.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { AttemptOutcome } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
-import type { CallResult, SendAttempt } from "../leader-proxy/leader-call.ts";
+import type { CallResult, SendToServerFunction } from "../leader-proxy/leader-call.ts";
 
 /** How long the result of a server's health check is cached. */
 const HEALTH_TTL_MS = 1000;
@@ -24,13 +24,13 @@ interface CachedHealth {
  * A read request has no cluster id, and a server of another cluster may have taken over the address. So each server
  * must have confirmed its identity within the last second.
  */
-export class LocalReads {
+export class SerializableReadBalancer {
   #roundRobinIndex = 0;
-  readonly #healthByServer = new WeakMap<ServerClient, CachedHealth>();
+  readonly #healthByServer = new WeakMap<MemberRpcClient, CachedHealth>();
 
   async read(
     cluster: ClusterConnection,
-    send: SendAttempt,
+    send: SendToServerFunction,
     { timeoutMs, deadline }: CallBudget,
   ): Promise<CallResult> {
     while (remainingMs(deadline) > 0 && !cluster.closed) {
@@ -53,7 +53,8 @@ export class LocalReads {
     const ids = cluster.cluster.members.map(({ id }) => id);
     this.#roundRobinIndex = (this.#roundRobinIndex + 1) % ids.length;
     const rotated = [...ids.slice(this.#roundRobinIndex), ...ids.slice(0, this.#roundRobinIndex)];
-    const isUnhealthy = (id: MemberId): boolean => this.#wasRecentlyHealthy(cluster.client(id)) === false;
+    const isUnhealthy = (id: MemberId): boolean =>
+      this.#wasRecentlyHealthy(cluster.clientForMember(id)) === false;
     return [...rotated.filter((id) => !isUnhealthy(id)), ...rotated.filter(isUnhealthy)];
   }
 
@@ -61,10 +62,10 @@ export class LocalReads {
   async #readFromServer(
     cluster: ClusterConnection,
     id: MemberId,
-    send: SendAttempt,
+    send: SendToServerFunction,
     timeoutMs: number,
   ): Promise<AttemptOutcome | null> {
-    const client = cluster.client(id);
+    const client = cluster.clientForMember(id);
     if (client === null) return null;
     if (this.#wasRecentlyHealthy(client) !== true) {
       const isHealthy = (await cluster.status(id, timeoutMs)) !== null;
@@ -76,12 +77,12 @@ export class LocalReads {
     return outcome;
   }
 
-  #setHealth(client: ServerClient, isHealthy: boolean): void {
+  #setHealth(client: MemberRpcClient, isHealthy: boolean): void {
     this.#healthByServer.set(client, { isHealthy, expiresAt: performance.now() + HEALTH_TTL_MS });
   }
 
   /** Returns whether a server was recently healthy, or null if there is no recent result. */
-  #wasRecentlyHealthy(client: ServerClient | null): boolean | null {
+  #wasRecentlyHealthy(client: MemberRpcClient | null): boolean | null {
     const health = client === null ? undefined : this.#healthByServer.get(client);
     return health === undefined || remainingMs(health.expiresAt) === 0 ? null : health.isHealthy;
   }

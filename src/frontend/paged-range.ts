@@ -7,15 +7,15 @@ import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cu
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import {
   HEADER_FIELD,
-  KEY_VALUE,
-  RANGE_REQUEST,
-  RANGE_RESPONSE,
-  RANGE_STREAM_RESPONSE,
+  KEY_VALUE_FIELDS,
+  RANGE_REQUEST_FIELDS,
+  RANGE_RESPONSE_FIELDS,
+  RANGE_STREAM_RESPONSE_FIELDS,
 } from "../engine/kv/txn/etcd-fields.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
+import { streamingMethod, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import { encodedResponseRevision } from "../api/etcd/header.ts";
 import {
   RANGE_CHUNK_BYTES,
@@ -30,7 +30,7 @@ import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 type RangeRequestSender = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
 export function pagedRangeMethod(read: RangeRequestSender): Method {
-  return streaming(async (stream) => {
+  return streamingMethod(async (stream) => {
     for await (const request of stream) return sendPages(read, stream, request);
     throw new GrpcError(STATUS.internal, "no request message");
   });
@@ -38,7 +38,7 @@ export function pagedRangeMethod(read: RangeRequestSender): Method {
 
 async function sendPages(read: RangeRequestSender, stream: ServerStream, request: Buffer): Promise<void> {
   const operation = requireStreamable(decodeWithinLimits(request, decodeRange));
-  if (operation.sortBy !== "key") return readOnceAndSendChunks(read, stream, request);
+  if (operation.sortBy !== "key") return readWholeRangeThenSendChunks(read, stream, request);
   let left = operation.limit > 0 ? operation.limit : Infinity;
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
@@ -49,9 +49,9 @@ async function sendPages(read: RangeRequestSender, stream: ServerStream, request
     await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
     // These fields are appended to the request. They override it, because protobuf uses a field's last occurrence.
     const changed = encodeMessage([
-      [RANGE_REQUEST.key, start],
-      [RANGE_REQUEST.limit, Math.min(maxKeys, left)],
-      [RANGE_REQUEST.revision, revision],
+      [RANGE_REQUEST_FIELDS.key, start],
+      [RANGE_REQUEST_FIELDS.limit, Math.min(maxKeys, left)],
+      [RANGE_REQUEST_FIELDS.revision, revision],
     ]);
     const response = await read(Buffer.concat([request, changed]), stream.call);
     const page = parseRangePage(response);
@@ -69,7 +69,7 @@ async function sendPages(read: RangeRequestSender, stream: ServerStream, request
   }
 }
 
-async function readOnceAndSendChunks(
+async function readWholeRangeThenSendChunks(
   read: RangeRequestSender,
   stream: ServerStream,
   request: Buffer,
@@ -93,11 +93,11 @@ async function readOnceAndSendChunks(
 /** Sends one chunk. For the final chunk, `last` supplies the header, `more` and `count`. */
 function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page | null): void {
   const end = encodeMessage([
-    [RANGE_RESPONSE.more, Number(last?.more ?? false)],
-    [RANGE_RESPONSE.count, last?.totalKeysInRange ?? 0],
+    [RANGE_RESPONSE_FIELDS.more, Number(last?.more ?? false)],
+    [RANGE_RESPONSE_FIELDS.count, last?.totalKeysInRange ?? 0],
   ]);
   const chunk = Buffer.concat(last === null ? fields : [last.header, ...fields, end]);
-  call.send(frameMessage(encodeMessage([[RANGE_STREAM_RESPONSE.range_response, chunk]])));
+  call.send(frameMessage(encodeMessage([[RANGE_STREAM_RESPONSE_FIELDS.range_response, chunk]])));
 }
 
 /** A partly decoded RangeResponse. `header` and `encodedKeyValues` stay encoded, including their protobuf tags. */
@@ -117,9 +117,9 @@ function parseRangePage(response: Buffer): Page {
   let last: MessageCursor | null = null;
   let [more, count] = [false, 0];
   for (let at = 0, tag = cursor.nextTag(); tag !== null; at = cursor.offset, tag = cursor.nextTag()) {
-    if (tag === integerTag(RANGE_RESPONSE.more)) more = cursor.readInteger() !== 0;
-    else if (tag === integerTag(RANGE_RESPONSE.count)) count = cursor.readInteger();
-    else if (tag === bytesTag(RANGE_RESPONSE.kvs)) {
+    if (tag === integerTag(RANGE_RESPONSE_FIELDS.more)) more = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_RESPONSE_FIELDS.count)) count = cursor.readInteger();
+    else if (tag === bytesTag(RANGE_RESPONSE_FIELDS.kvs)) {
       last = cursor.readMessage();
       fields.push(response.subarray(at, cursor.offset));
     } else {
@@ -127,7 +127,7 @@ function parseRangePage(response: Buffer): Page {
       if (tag === bytesTag(HEADER_FIELD)) header = response.subarray(at, cursor.offset);
     }
   }
-  const lastKey = last?.seekToTag(bytesTag(KEY_VALUE.key)) === true ? last.readByteString() : "";
+  const lastKey = last?.seekToTag(bytesTag(KEY_VALUE_FIELDS.key)) === true ? last.readByteString() : "";
   return {
     header,
     encodedKeyValues: fields,

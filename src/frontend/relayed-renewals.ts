@@ -1,21 +1,21 @@
-import type { RelayedStream } from "./stream-relay.ts";
+import type { ResumableStreamState } from "./stream-relay.ts";
 
 /**
  * Tracks a LeaseKeepAlive stream. Responses come in request order, and unanswered renewals are safe to resend to a new
  * leader.
  */
-export class RelayedRenewals implements RelayedStream {
+export class RelayedLeaseKeepAlives implements ResumableStreamState {
   readonly #unansweredRequests: Buffer[] = [];
 
   trackClientRequest(request: Buffer): void {
     this.#unansweredRequests.push(request);
   }
 
-  requestsForResume(): readonly Buffer[] {
+  prepareRequestsForResume(): readonly Buffer[] {
     return this.#unansweredRequests;
   }
 
-  filterServerResponse(response: Buffer): Buffer {
+  trackAndFilterResponse(response: Buffer): Buffer {
     this.#unansweredRequests.shift();
     return response;
   }

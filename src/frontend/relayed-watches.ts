@@ -4,19 +4,19 @@ import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { decodeWatchRequest, type WatchId, type WatchRequest } from "../api/etcd/watch/watch-messages.ts";
 import {
-  EVENT,
+  EVENT_FIELDS,
   HEADER_FIELD,
-  RESPONSE_HEADER,
-  WATCH_CREATE_REQUEST,
-  WATCH_REQUEST,
-  WATCH_RESPONSE,
+  RESPONSE_HEADER_FIELDS,
+  WATCH_CREATE_REQUEST_FIELDS,
+  WATCH_REQUEST_FIELDS,
+  WATCH_RESPONSE_FIELDS,
 } from "../engine/kv/txn/etcd-fields.ts";
-import type { RelayedStream } from "./stream-relay.ts";
+import type { ResumableStreamState } from "./stream-relay.ts";
 
-const EVENTS_FIELD_TAG = bytesTag(WATCH_RESPONSE.events);
+const EVENTS_FIELD_TAG = bytesTag(WATCH_RESPONSE_FIELDS.events);
 
 /** An encoded WatchProgressRequest. Its response has the revision that all watches of the stream have reached. */
-const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST.progress_request), 0]);
+const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST_FIELDS.progress_request), 0]);
 
 interface RelayedWatch {
   /** The client's original create request. */
@@ -41,7 +41,7 @@ interface RelayedWatch {
  * Example: the leader fails after the client has received revision 41 and 2 of the 5 events of revision 42. The watch
  * is recreated at revision 42, and the first 2 events from the new leader are dropped.
  */
-export class RelayedWatches implements RelayedStream {
+export class RelayedWatches implements ResumableStreamState {
   /**
    * Periodic progress requests advance the resume revision of idle watches. Otherwise such a watch would resume at its
    * start revision, which may have been compacted.
@@ -88,7 +88,7 @@ export class RelayedWatches implements RelayedStream {
   }
 
   /** Returns the requests that recreate the client's watches on a new server, starting where they left off. */
-  requestsForResume(): readonly Buffer[] {
+  prepareRequestsForResume(): readonly Buffer[] {
     this.#resumingIds = [...this.#activeWatches.keys()];
     const requests: Buffer[] = [];
     for (const [id, watch] of this.#activeWatches) {
@@ -105,7 +105,7 @@ export class RelayedWatches implements RelayedStream {
   }
 
   /** Records a server response. Returns the part to forward to the client, or null for none. */
-  filterServerResponse(response: Buffer): Buffer | null {
+  trackAndFilterResponse(response: Buffer): Buffer | null {
     const summary = summarizeWatchResponse(response);
     const { id, isCreated, isCanceled, headerRevision, eventCount } = summary;
     if (isCreated) {
@@ -125,7 +125,7 @@ export class RelayedWatches implements RelayedStream {
     const watch = this.#activeWatches.get(id);
     if (isCanceled) this.#activeWatches.delete(id);
     else if (eventCount > 0)
-      return watch === undefined ? response : advanceAndDropDuplicates(watch, response, summary);
+      return watch === undefined ? response : advanceWatchAndDropDuplicates(watch, response, summary);
     else if (watch !== undefined) watch.resumeRevision = Math.max(watch.resumeRevision, headerRevision + 1);
     else return this.#handleProgress(response, headerRevision);
     return response;
@@ -157,13 +157,13 @@ function tryDecodeWatchRequest(request: Buffer): WatchRequest | null {
 /** Returns the request with which another server continues a watch. */
 function encodeResumeRequest(id: WatchId, { createRequest, resumeRevision }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(createRequest);
-  cursor.seekToTag(bytesTag(WATCH_REQUEST.create_request));
+  cursor.seekToTag(bytesTag(WATCH_REQUEST_FIELDS.create_request));
   // Appended fields override the original ones, because protobuf uses a field's last occurrence.
   const changes = encodeMessage([
-    [WATCH_CREATE_REQUEST.start_revision, resumeRevision],
-    [WATCH_CREATE_REQUEST.watch_id, id],
+    [WATCH_CREATE_REQUEST_FIELDS.start_revision, resumeRevision],
+    [WATCH_CREATE_REQUEST_FIELDS.watch_id, id],
   ]);
-  return encodeMessage([[WATCH_REQUEST.create_request, Buffer.concat([cursor.readBytes(), changes])]]);
+  return encodeMessage([[WATCH_REQUEST_FIELDS.create_request, Buffer.concat([cursor.readBytes(), changes])]]);
 }
 
 /** Turns a refusal to resume a watch into a cancellation of the watch id that the client knows. */
@@ -171,8 +171,13 @@ function toCancelResponse(response: Buffer, id: WatchId): Buffer {
   // Override `watch_id` and `created` by appending them, because protobuf uses a field's last occurrence.
   return Buffer.concat([
     response,
-    Buffer.from([integerTag(WATCH_RESPONSE.watch_id), 0, integerTag(WATCH_RESPONSE.created), 0]),
-    encodeMessage([[WATCH_RESPONSE.watch_id, id]]),
+    Buffer.from([
+      integerTag(WATCH_RESPONSE_FIELDS.watch_id),
+      0,
+      integerTag(WATCH_RESPONSE_FIELDS.created),
+      0,
+    ]),
+    encodeMessage([[WATCH_RESPONSE_FIELDS.watch_id, id]]),
   ]);
 }
 
@@ -180,7 +185,7 @@ function toCancelResponse(response: Buffer, id: WatchId): Buffer {
  * Advances the watch past a response's events. Returns the response without events already delivered, or null if
  * nothing is left to send.
  */
-function advanceAndDropDuplicates(
+function advanceWatchAndDropDuplicates(
   watch: RelayedWatch,
   response: Buffer,
   summary: WatchResponseSummary,
@@ -218,11 +223,11 @@ function summarizeWatchResponse(response: Buffer): WatchResponseSummary {
   let [events, lastRevision, eventsOfLast] = [0, 0, 0];
   const cursor = new MessageCursor(response);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(HEADER_FIELD)) revision = readRevisionField(cursor.readMessage());
-    else if (tag === integerTag(WATCH_RESPONSE.watch_id)) id = cursor.readNumberOrBigInt();
-    else if (tag === integerTag(WATCH_RESPONSE.created)) isCreated = cursor.readInteger() !== 0;
-    else if (tag === integerTag(WATCH_RESPONSE.canceled)) isCanceled = cursor.readInteger() !== 0;
-    else if (tag === integerTag(WATCH_RESPONSE.fragment)) isPart = cursor.readInteger() !== 0;
+    if (tag === bytesTag(HEADER_FIELD)) revision = decodeRevisionField(cursor.readMessage());
+    else if (tag === integerTag(WATCH_RESPONSE_FIELDS.watch_id)) id = cursor.readNumberOrBigInt();
+    else if (tag === integerTag(WATCH_RESPONSE_FIELDS.created)) isCreated = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_RESPONSE_FIELDS.canceled)) isCanceled = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_RESPONSE_FIELDS.fragment)) isPart = cursor.readInteger() !== 0;
     else if (tag === EVENTS_FIELD_TAG) {
       const eventRevision = eventModRevision(cursor.readMessage());
       events += 1;
@@ -244,12 +249,12 @@ function summarizeWatchResponse(response: Buffer): WatchResponseSummary {
 
 /** Returns the field `mod_revision` of an event's `kv`. */
 function eventModRevision(event: MessageCursor): Revision {
-  return event.seekToTag(bytesTag(EVENT.kv)) ? readRevisionField(event.readMessage()) : 0;
+  return event.seekToTag(bytesTag(EVENT_FIELDS.kv)) ? decodeRevisionField(event.readMessage()) : 0;
 }
 
 /** Reads `revision` from a ResponseHeader or `mod_revision` from a KeyValue. Both have the same field number. */
-function readRevisionField(message: MessageCursor): Revision {
-  return message.seekToTag(integerTag(RESPONSE_HEADER.revision)) ? message.readInteger() : 0;
+function decodeRevisionField(message: MessageCursor): Revision {
+  return message.seekToTag(integerTag(RESPONSE_HEADER_FIELDS.revision)) ? message.readInteger() : 0;
 }
 
 /** Returns the response without its first `count` events. */

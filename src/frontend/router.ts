@@ -13,7 +13,12 @@ import { ServerCall } from "../net/grpc/server/server-call.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { CallIdAllocator, formatCallIds, ROUTED_CALL_HEADER } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
-import { checkPut, checkPutMany, parseKey, type KeyValueSizeLimits } from "../net/wire/arguments.ts";
+import {
+  checkPut,
+  checkPutManyAndCountBytes,
+  parseKey,
+  type KeyValueSizeLimits,
+} from "../net/wire/arguments.ts";
 import type { Authenticator } from "../auth/identity.ts";
 import { NO_CREDENTIALS } from "../net/credentials.ts";
 import type { GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
@@ -27,14 +32,24 @@ import {
 } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../leader-proxy/frontend-reply.ts";
-import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../leader-proxy/leader-call.ts";
+import {
+  failedReply,
+  OK_REPLY,
+  refusedReply,
+  type ReplyFromFrontend,
+} from "../leader-proxy/frontend-reply.ts";
+import {
+  callLeader,
+  errorReplyForUnservedCall,
+  type CallResult,
+  type SendToServerFunction,
+} from "../leader-proxy/leader-call.ts";
 import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/native/frontend-service.ts";
 import { StreamedResponse, type ShouldBuffer } from "./streamed-response.ts";
-import { DelayedCalls, shouldRetryRateLimited, type DelayedCaller } from "./delayed-calls.ts";
-import { LocalReads } from "./local-reads.ts";
+import { DelayedCalls, shouldRetryRateLimited, type RateLimitedCall } from "./delayed-calls.ts";
+import { SerializableReadBalancer } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import { hasDelayHeader } from "../api/limits/delay-notice.ts";
@@ -56,7 +71,7 @@ export interface RouterOptions {
 export const MAX_IN_FLIGHT_CALLS = 10_000;
 
 /** How long a serializable read waits for a leader before it is sent to another server. */
-const SERIALIZABLE_LEADER_WAIT_MS = 500;
+const LEADER_WAIT_MS_IF_SERIALIZABLE = 500;
 
 /** How an etcd client's call is routed. A "localRead" may go to any member and return stale data. */
 export type ForwardedCallKind = "write" | "writeWithoutIds" | "read" | "localRead";
@@ -72,7 +87,7 @@ const LOGIN_TIMEOUT_MS = 60_000;
 const CLIENT_CANCELLED: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
-  DelayedCaller;
+  RateLimitedCall;
 
 /**
  * The flow-control window of a connection that is opened for one large response. It limits how much of that response
@@ -103,9 +118,9 @@ export const BUFFER_WHOLE_RESPONSE: BufferingPolicy = {
 };
 
 /** A reply to a forwarded call. `arriving` is a response that is still streaming in, and must be read or cancelled. */
-export type ForwardedCallReply = FrontendReply & { readonly arriving?: StreamedResponse };
+export type ForwardedCallReply = ReplyFromFrontend & { readonly arriving?: StreamedResponse };
 
-interface RoutedCall {
+interface CallToRoute {
   /** The approximate memory used by the call's keys and values. */
   readonly payloadBytes: number;
   readonly run: (cluster: ClusterConnection, budget: CallBudget) => Promise<CallResult>;
@@ -121,7 +136,7 @@ interface NativeCallContext {
 type WireRetryIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 
 /** Returns the FrontEnd service's handlers for Get, Put and PutMany. */
-export function routerKeyHandlers(router: Router): KeyHandlers {
+export function createGetAndPutHandlers(router: Router): KeyHandlers {
   return {
     Get: (request, call) => getWithinMemoryBudget(router, request, call),
     Put: (request, call) =>
@@ -141,8 +156,8 @@ async function getWithinMemoryBudget(
   router: Router,
   request: GetKey,
   call: CallContext,
-): Promise<FrontendReply> {
-  const tryGet = async (): Promise<FrontendReply | ServerCall> => {
+): Promise<ReplyFromFrontend> {
+  const tryGet = async (): Promise<ReplyFromFrontend | ServerCall> => {
     const reply = await router.get(
       request,
       call.remainingMs,
@@ -151,7 +166,7 @@ async function getWithinMemoryBudget(
     );
     const bytes = reply.value?.length ?? 0;
     if (bytes <= SMALL_RESPONSE_BYTES || !(call instanceof ServerCall)) return reply;
-    return call.memory.reserveProxiedResponse(bytes, request.key.length) ? reply : call;
+    return call.memory.reserveForProxiedResponse(bytes, request.key.length) ? reply : call;
   };
   const first = await tryGet();
   if (!(first instanceof ServerCall)) return first;
@@ -164,8 +179,8 @@ export class Router {
   readonly authenticator: Authenticator;
   readonly #options: RouterOptions;
   readonly #callIdAllocator = new CallIdAllocator(newRouterId());
-  readonly #localReads = new LocalReads();
-  readonly #delayedCalls: DelayedCalls;
+  readonly #serializableReadBalancer = new SerializableReadBalancer();
+  readonly #callsDelayedByRateLimit: DelayedCalls;
   #inFlightCount = 0;
   #inFlightBytes = 0;
   #noLeaderFailureCount = 0;
@@ -173,7 +188,10 @@ export class Router {
   constructor(options: RouterOptions) {
     this.authenticator = options.currentCluster.authenticator;
     this.#options = options;
-    this.#delayedCalls = new DelayedCalls(MAX_IN_FLIGHT_CALLS / 2, options.limits.maxPendingBytes / 2);
+    this.#callsDelayedByRateLimit = new DelayedCalls(
+      MAX_IN_FLIGHT_CALLS / 2,
+      options.limits.maxPendingBytes / 2,
+    );
   }
 
   /**
@@ -185,7 +203,7 @@ export class Router {
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
     caller?: CallContext,
-  ): Promise<FrontendReply> {
+  ): Promise<ReplyFromFrontend> {
     const { key, value, clientId, requestId } = message;
     try {
       checkPut(message, this.#options.limits);
@@ -206,11 +224,11 @@ export class Router {
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
     caller?: CallContext,
-  ): Promise<FrontendReply> {
+  ): Promise<ReplyFromFrontend> {
     const { writes, clientId, requestId } = message;
     let bytes: number;
     try {
-      bytes = checkPutMany(message, this.#options.limits);
+      bytes = checkPutManyAndCountBytes(message, this.#options.limits);
     } catch (error) {
       if (error instanceof RaftKvError) return refusedReply(error);
       throw error;
@@ -228,7 +246,7 @@ export class Router {
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
     caller?: CallContext,
-  ): Promise<FrontendReply> {
+  ): Promise<ReplyFromFrontend> {
     const { key, consistency } = message;
     try {
       parseKey(key, this.#options.limits);
@@ -245,7 +263,8 @@ export class Router {
       classifyGetReply,
     );
     if (consistency !== "LOCAL") return this.#read(key.length, callerMs, send);
-    const run: RoutedCall["run"] = (cluster, budget) => this.#localReads.read(cluster, send, budget);
+    const run: CallToRoute["run"] = (cluster, budget) =>
+      this.#serializableReadBalancer.read(cluster, send, budget);
     return this.#runUnlessOverloaded(callerMs, { payloadBytes: key.length, run });
   }
 
@@ -269,12 +288,12 @@ export class Router {
       for (const { call } of attempts) call.cancel();
     };
     const sendWith =
-      (metadata: Metadata): SendAttempt =>
+      (metadata: Metadata): SendToServerFunction =>
       (client, timeoutMs, done) => {
         if (caller.isOver) return done(CLIENT_CANCELLED);
         const options = {
           timeoutMs,
-          metadata: this.#delayedCalls.withBacklogHeaderIfFull([
+          metadata: this.#callsDelayedByRateLimit.withBacklogHeaderIfFull([
             ...metadata,
             ...(clientIds === null ? [] : [[RETRY_IDS_HEADER, clientIds] as const]),
             ...this.authenticator.forwardingCredentialsOf(caller)(client.address),
@@ -295,13 +314,13 @@ export class Router {
           },
         );
         if (own !== null) attempt.onEnded = () => own.close();
-        attempt.onRateLimitDelay = () => this.#delayedCalls.add(caller, request.length);
+        attempt.onRateLimitDelay = () => this.#callsDelayedByRateLimit.add(caller, request.length);
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
     const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_TIMEOUT_MS : null);
     let reply: ForwardedCallReply = await this.#route(kind, request.length, callerMs, sendWith);
-    while (this.#delayedCalls.remove(caller) && shouldRetryRateLimited(caller, reply)) {
+    while (this.#callsDelayedByRateLimit.remove(caller) && shouldRetryRateLimited(caller, reply)) {
       // Clear the list before retrying, so that finished attempts do not accumulate.
       for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
       reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
@@ -325,8 +344,8 @@ export class Router {
     request: RequestOf<"KeyValueStore", M>,
     { credentials, caller, payloadBytes }: NativeCallContext,
     outcomeOf: (result: ResponseOf<"KeyValueStore", M> | RaftKvError) => AttemptOutcome,
-  ): SendAttempt {
-    const delayed = this.#delayedCalls;
+  ): SendToServerFunction {
+    const delayed = this.#callsDelayedByRateLimit;
     return (client, timeoutMs, done) => {
       const settle = (result: Parameters<typeof outcomeOf>[0]): void => {
         if (caller instanceof ServerCall) delayed.remove(caller);
@@ -349,8 +368,8 @@ export class Router {
     kind: ForwardedCallKind,
     bytes: number,
     callerMs: number | null,
-    sendWith: (metadata: Metadata) => SendAttempt,
-  ): Promise<FrontendReply> {
+    sendWith: (metadata: Metadata) => SendToServerFunction,
+  ): Promise<ReplyFromFrontend> {
     if (kind === "read") return this.#read(bytes, callerMs, sendWith([]));
     if (kind === "localRead") return this.#readSerializable(bytes, callerMs, sendWith([]));
     if (kind === "writeWithoutIds") return this.#write(bytes, callerMs, () => sendWith([]));
@@ -362,7 +381,7 @@ export class Router {
   }
 
   /** Sends a read to the leader. It has no side effects, so it is always safe to retry. */
-  #read(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
+  #read(bytes: number, callerMs: number | null, send: SendToServerFunction): Promise<ReplyFromFrontend> {
     const call = { send, outcomeIfAbandoned: ATTEMPT_HAD_NO_EFFECT, isSafeToRetry: true };
     return this.#runUnlessOverloaded(callerMs, {
       payloadBytes: bytes,
@@ -371,19 +390,25 @@ export class Router {
   }
 
   /** Sends a serializable read to the leader, whose state is the newest, or to any server if there is no leader. */
-  #readSerializable(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
-    const sendOnce: SendAttempt = (client, timeoutMs, done) => {
+  #readSerializable(
+    bytes: number,
+    callerMs: number | null,
+    send: SendToServerFunction,
+  ): Promise<ReplyFromFrontend> {
+    const sendOnce: SendToServerFunction = (client, timeoutMs, done) => {
       send(client, timeoutMs, (outcome) =>
         done(outcome.kind === "answered" ? outcome : ATTEMPT_OUTCOME_UNKNOWN),
       );
     };
     const call = { send: sendOnce, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
-    const run: RoutedCall["run"] = async (cluster, budget) => {
+    const run: CallToRoute["run"] = async (cluster, budget) => {
       const leader = await cluster.waitForLeader(
-        Math.min(budget.deadline, deadlineIn(SERIALIZABLE_LEADER_WAIT_MS)),
+        Math.min(budget.deadline, deadlineIn(LEADER_WAIT_MS_IF_SERIALIZABLE)),
       );
       const result = leader === null ? null : await callLeader(cluster, call, budget);
-      return result?.kind === "answered" ? result : this.#localReads.read(cluster, send, budget);
+      return result?.kind === "answered"
+        ? result
+        : this.#serializableReadBalancer.read(cluster, send, budget);
     };
     return this.#runUnlessOverloaded(callerMs, { payloadBytes: bytes, run });
   }
@@ -391,9 +416,9 @@ export class Router {
   #write(
     bytes: number,
     callerMs: number | null,
-    sendWith: (ids: WireRetryIds) => SendAttempt,
-  ): Promise<FrontendReply> {
-    const run: RoutedCall["run"] = async (cluster, budget) => {
+    sendWith: (ids: WireRetryIds) => SendToServerFunction,
+  ): Promise<ReplyFromFrontend> {
+    const run: CallToRoute["run"] = async (cluster, budget) => {
       const ids = this.#callIdAllocator.next();
       const send = sendWith({
         routerId: ids.routerId,
@@ -415,8 +440,8 @@ export class Router {
 
   async #runUnlessOverloaded(
     callerMs: number | null,
-    { payloadBytes, run }: RoutedCall,
-  ): Promise<FrontendReply> {
+    { payloadBytes, run }: CallToRoute,
+  ): Promise<ReplyFromFrontend> {
     const { currentCluster, limits, requestTimeoutMs } = this.#options;
     const isFull = this.#inFlightCount > 0 && this.#inFlightBytes + payloadBytes > limits.maxPendingBytes;
     if (isFull || this.#inFlightCount >= MAX_IN_FLIGHT_CALLS) {
@@ -430,7 +455,7 @@ export class Router {
       if (cluster === null) return currentCluster.noClusterReply(budget.timeoutMs);
       const result = await run(cluster, budget);
       if (result.kind === "unserved" && result.isUnsent === true) this.#noLeaderFailureCount += 1;
-      return result.kind === "answered" ? result.reply : unservedReply(result);
+      return result.kind === "answered" ? result.reply : errorReplyForUnservedCall(result);
     } finally {
       this.#inFlightCount -= 1;
       this.#inFlightBytes -= payloadBytes;

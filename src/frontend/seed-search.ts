@@ -5,11 +5,11 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
-import { targetClusterStatuses } from "../net/target-cluster.ts";
+import { keepStatusesOfIntendedCluster } from "../net/target-cluster.ts";
 import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
 
 /** An address at which to look for a server of the cluster. */
-export interface Seed {
+export interface SeedServer {
   /** The id of the server expected at the address, or null to accept any. */
   readonly id: MemberId | null;
   /** The seed's address, as "host:port". */
@@ -21,7 +21,7 @@ const STATUS_TIMEOUT_MS = 1000;
 const POLL_INTERVAL_MS = 100;
 
 /** Returns the addresses of the seeds that have a server id. These addresses override the ones in the cluster's configuration. */
-export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
+export function seedAddresses(seeds: readonly SeedServer[]): AddressOverrides {
   return new Map(seeds.flatMap(({ id, address }) => (id === null ? [] : [[id, address] as const])));
 }
 
@@ -31,7 +31,7 @@ export function seedAddresses(seeds: readonly Seed[]): AddressOverrides {
  */
 export async function findCluster(
   dialer: Dialer,
-  seeds: readonly Seed[],
+  seeds: readonly SeedServer[],
   logger: Logger,
   signal: AbortSignal,
 ): Promise<Cluster | null> {
@@ -52,12 +52,12 @@ export async function findCluster(
  */
 export async function askSeeds(
   dialer: Dialer,
-  seeds: readonly Seed[],
+  seeds: readonly SeedServer[],
   timeoutMs: number,
 ): Promise<Cluster | RaftKvError> {
-  const answers = await Promise.all(seeds.map((seed) => askSeed(dialer, seed, timeoutMs)));
+  const answers = await Promise.all(seeds.map((seed) => fetchStatusOfSeedServer(dialer, seed, timeoutMs)));
   const statuses = answers.flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]));
-  const meant = targetClusterStatuses(
+  const meant = keepStatusesOfIntendedCluster(
     statuses,
     seeds.map(({ address }) => address),
   );
@@ -72,9 +72,9 @@ export async function askSeeds(
   return refusal ?? new RaftKvError("unavailable", "no server answers");
 }
 
-async function askSeed(
+async function fetchStatusOfSeedServer(
   dialer: Dialer,
-  { id, address }: Seed,
+  { id, address }: SeedServer,
   timeoutMs: number,
 ): Promise<ServerStatus | RaftKvError> {
   const client = new RpcClient("KeyValueStore", address, dialer);

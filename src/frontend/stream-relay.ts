@@ -1,25 +1,29 @@
 import type { ClientStream } from "../net/grpc/client/client-stream.ts";
 import { frameMessage, sendMessage } from "../net/grpc/message.ts";
 import type { Method } from "../net/grpc/server/server-call.ts";
-import { streaming } from "../net/grpc/server/streaming-method.ts";
+import { streamingMethod } from "../net/grpc/server/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";
 
 /** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
-export interface RelayedStream {
+export interface ResumableStreamState {
   /** A request that the frontend sends to the server every 10 s. */
   readonly periodicRequest?: Buffer;
   /** Records a client request, so that it can be replayed at the next leader. */
   trackClientRequest(request: Buffer): void;
   /** Returns the requests to send to a new leader so that the stream resumes where it left off. */
-  requestsForResume(): readonly Buffer[];
+  prepareRequestsForResume(): readonly Buffer[];
   /** Records a server response. Returns the part to forward to the client, or null for none. */
-  filterServerResponse(response: Buffer): Buffer | null;
+  trackAndFilterResponse(response: Buffer): Buffer | null;
 }
 
-const PERIODIC_REQUEST_INTERVAL_MS = 10_000;
+const PROGRESS_REQUEST_INTERVAL_MS = 10_000;
 
-export function relayStream(leaders: LeaderStreamRelay, path: string, begin: () => RelayedStream): Method {
-  return streaming(async (stream) => {
+export function relayStream(
+  leaders: LeaderStreamRelay,
+  path: string,
+  begin: () => ResumableStreamState,
+): Method {
+  return streamingMethod(async (stream) => {
     const relayed = begin();
     let server: ClientStream | null = null;
     let hasServer = Promise.withResolvers<void>();
@@ -42,15 +46,15 @@ export function relayStream(leaders: LeaderStreamRelay, path: string, begin: () 
       server = next;
       hasServer.resolve();
       hasServer = Promise.withResolvers();
-      for (const request of relayed.requestsForResume()) next.call.send(frameMessage(request));
+      for (const request of relayed.prepareRequestsForResume()) next.call.send(frameMessage(request));
       if (hasEnded) next.call.halfClose();
       const timer = setInterval(() => {
         if (relayed.periodicRequest !== undefined && !hasEnded)
           next.call.send(frameMessage(relayed.periodicRequest));
-      }, PERIODIC_REQUEST_INTERVAL_MS);
+      }, PROGRESS_REQUEST_INTERVAL_MS);
       try {
         for await (const response of next) {
-          const passed = relayed.filterServerResponse(response);
+          const passed = relayed.trackAndFilterResponse(response);
           if (passed === null) continue;
           sendMessage(stream.call, passed);
           await stream.waitUntilDrained();

@@ -24,7 +24,7 @@ const PEEK_BYTES = 128;
  * control allows it to send.
  */
 const STALL_TIMEOUT_MS = 10_000;
-const RESPONSE_STALLED = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
+const RESPONSE_STALLED_ERROR = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
 const STREAMING_STARTED: CallEnd = { error: null, isUnprocessed: false };
 const MESSAGE_LENGTH_ERROR = new GrpcError(STATUS.internal, "the answer is not one message");
@@ -37,7 +37,7 @@ export class StreamedResponse implements ResponseHandler {
   /** Called when a rate limit at the member starts to delay the call. */
   onRateLimitDelay: (() => void) | null = null;
   /** The size of the response message, or 0 until it is known. */
-  byteLength = 0;
+  totalMessageBytes = 0;
   readonly #shouldBuffer: ShouldBuffer;
   readonly #onResponse: ResponseCallback;
   #state: "beginning" | "gathering" | "passing" = "beginning";
@@ -72,11 +72,11 @@ export class StreamedResponse implements ResponseHandler {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
       if (this.#callEnd !== null) break;
       this.call.replenishWindow();
-      const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED), STALL_TIMEOUT_MS);
+      const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED_ERROR), STALL_TIMEOUT_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
     }
-    if (this.#receivedBytes !== LENGTH_PREFIX_BYTES + this.byteLength)
+    if (this.#receivedBytes !== LENGTH_PREFIX_BYTES + this.totalMessageBytes)
       throw this.#callEnd.error ?? MESSAGE_LENGTH_ERROR;
   }
 
@@ -99,7 +99,7 @@ export class StreamedResponse implements ResponseHandler {
     if (this.#state === "passing") return this.#wakeReader?.();
     if (end.error !== null) return this.#onResponse(null, end);
     if (this.#state === "beginning" && this.#receivedBytes >= LENGTH_PREFIX_BYTES) this.#readLengthPrefix();
-    if (this.#receivedBytes === LENGTH_PREFIX_BYTES + this.byteLength)
+    if (this.#receivedBytes === LENGTH_PREFIX_BYTES + this.totalMessageBytes)
       this.#onResponse(concatChunks(this.#chunks.splice(0)), end);
     else this.#onResponse(null, { ...end, error: MESSAGE_LENGTH_ERROR });
   }
@@ -110,7 +110,7 @@ export class StreamedResponse implements ResponseHandler {
 
   #chooseBuffering(): void {
     this.#readLengthPrefix();
-    this.#state = this.#shouldBuffer(this.byteLength) ? "gathering" : "passing";
+    this.#state = this.#shouldBuffer(this.totalMessageBytes) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
     // Drop the deadline, because the duration of a streamed response depends on how fast the client reads.
     this.call.dropDeadline();
@@ -119,7 +119,7 @@ export class StreamedResponse implements ResponseHandler {
 
   #readLengthPrefix(): void {
     const bytes = concatChunks(this.#chunks);
-    this.byteLength = bytes.readUInt32BE(1);
+    this.totalMessageBytes = bytes.readUInt32BE(1);
     this.#chunks = [bytes.subarray(LENGTH_PREFIX_BYTES)];
   }
 }

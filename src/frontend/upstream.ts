@@ -5,7 +5,7 @@ import type { MemoryReservation } from "../net/grpc/http2/memory-semaphore.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
 /** A message of at least this size reserves memory first. Smaller ones are bounded by the stream's flow-control window. */
-const MIN_BYTES_TO_RESERVE_MEMORY = 64 * 1024;
+const MIN_BYTES_NEEDING_RESERVATION = 64 * 1024;
 
 /**
  * A member's response stream that is relayed to a client. A large message is received only after space has been
@@ -32,8 +32,8 @@ export class UpstreamStream extends ClientStream {
   }
 
   admits(byteLength: number): boolean {
-    if (byteLength < MIN_BYTES_TO_RESERVE_MEMORY) return true;
-    this.#incomingReservation ??= this.#downstream.memory.reserveProxiedMessage(byteLength, () =>
+    if (byteLength < MIN_BYTES_NEEDING_RESERVATION) return true;
+    this.#incomingReservation ??= this.#downstream.memory.reserveForProxiedMessage(byteLength, () =>
       this.call.openWindowForMessage(),
     );
     return this.#incomingReservation.isGranted || this.#incomingReservation.isReleased;

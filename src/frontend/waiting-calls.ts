@@ -6,7 +6,7 @@ import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError } from "../net/grpc/status.ts";
-import { streaming } from "../net/grpc/server/streaming-method.ts";
+import { streamingMethod } from "../net/grpc/server/streaming-method.ts";
 import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
@@ -53,7 +53,7 @@ export function relayBlockingCall(
   path: string,
   prepare?: (request: Buffer, call: ServerCall) => Promise<Buffer>,
 ): Method {
-  return streaming(async (stream) => {
+  return streamingMethod(async (stream) => {
     for await (const message of stream) {
       const request = frameMessage((await prepare?.(message, stream.call)) ?? message);
       let last: Buffer | null = null;

@@ -2,17 +2,17 @@
  * Builds recovery advice for operators: which command to run, and which data it would lose. `raftkv check`, the
  * dashboard and members that refuse to start all use it. Text in double quotes can be pasted into a shell.
  */
-import { MIN_VERSION_FOR_INCARNATIONS, reportedVersion } from "../engine/kv/cluster-version.ts";
+import { MIN_VERSION_FOR_INCARNATIONS, clusterVersionOrDefault } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
 import { quotedCommand, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
 import { connectFailureSentence, connectFailureAdvice, hasDnsTlsOrAddressFault } from "./connections.ts";
-import { labelerById, parenthesizedMemberName, type MemberLabeler } from "./naming.ts";
+import { createLabelerShowingIds, parenthesizedMemberName, type MemberLabeler } from "./naming.ts";
 import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
 import { rankSurvivors, rankCriteriaFromStatus } from "../engine/storage/recovery/survivor-ranking.ts";
 import {
   type ArchiveRestoreInstructions,
   archiveLocationFromName,
-  survivorOrArchiveAdvice,
+  adviceOnBestRecoverySource,
 } from "./archive-choice.ts";
 
 /**
@@ -33,13 +33,13 @@ const REVISION_BUMP_FLAGS: readonly string[] = [
   "--mark-compacted",
 ];
 const FORCE_NEW_CLUSTER_FLAGS = `--force-new-cluster ${REVISION_BUMP_FLAGS.join(" ")}`;
-const INTERIM_RECOVERY_ADVICE =
+const ASK_AGAIN_LATER_ADVICE =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
 /** The input for advice: the members' current statuses, and the connection flags for suggested commands. */
 export interface AdviceContext {
   readonly members: readonly MemberStatus[];
-  readonly flags: SuggestedConnectionFlags;
+  readonly connectionFlags: SuggestedConnectionFlags;
 }
 
 export function canVote({ voter, server }: MemberStatus): boolean {
@@ -58,7 +58,7 @@ export function votersAboveQuorum(members: readonly MemberStatus[]): number {
  */
 export function unreachableMemberText(situation: AdviceContext, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;
-  const { members, flags } = situation;
+  const { members, connectionFlags } = situation;
   if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
   const isUnstarted = mostUpToDateStatus(members)?.unstarted.some((each) => each.id === id);
   if (!isUnstarted && member.failure && hasDnsTlsOrAddressFault(member))
@@ -70,9 +70,9 @@ export function unreachableMemberText(situation: AdviceContext, member: MemberSt
     return `is not at ${address}: ${otherServer} answers there. If the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
   }
   if (isUnstarted)
-    return `was added at ${address}, and has never started.${hasDnsTlsOrAddressFault(member) ? connectFailureSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkvCommandText(flags, "member", "remove", id)}. It has no data to lose.`;
+    return `was added at ${address}, and has never started.${hasDnsTlsOrAddressFault(member) ? connectFailureSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkvCommandText(connectionFlags, "member", "remove", id)}. It has no data to lose.`;
   const start = supervised
-    ? `run ${raftkvCommandText(flags, "start-server", id)}`
+    ? `run ${raftkvCommandText(connectionFlags, "start-server", id)}`
     : "read its log, and start it again";
   const ifLost = replacement === null ? "" : ` If its files are lost, ${replacement}`;
   return `does not respond at ${address}.${connectFailureSentence(member)} If its process has ended, ${start}.${ifLost}`;
@@ -82,17 +82,21 @@ export function unreachableMemberText(situation: AdviceContext, member: MemberSt
  * Returns advice on replacing a stopped member's files, as a clause that ends a sentence. Returns null if the other
  * voters lack a quorum.
  */
-export function replacementAdvice({ members, flags }: AdviceContext, member: MemberStatus): string | null {
+export function replacementAdvice(
+  { members, connectionFlags }: AdviceContext,
+  member: MemberStatus,
+): string | null {
   const { id, address, supervised } = member;
   const voters = members.filter(({ voter }) => voter);
   const others = voters.filter((each) => each.id !== id);
   const latest = mostUpToDateStatus(others);
   if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
-  const needsAll = supervised || reportedVersion(latest.clusterVersion) < MIN_VERSION_FOR_INCARNATIONS;
+  const needsAll =
+    supervised || clusterVersionOrDefault(latest.clusterVersion) < MIN_VERSION_FOR_INCARNATIONS;
   const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? parenthesizedMemberName(members, id) !== "";
   const loss = "It gets the data from the others, and the cluster loses nothing.";
   if (voters.length >= MIN_VOTERS_FOR_REJOIN && (!needsAll || others.every(canVote))) {
-    if (supervised) return `run ${raftkvCommandText(flags, "replace", id)}. ${loss}`;
+    if (supervised) return `run ${raftkvCommandText(connectionFlags, "replace", id)}. ${loss}`;
     if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
     // Advise --auto-rejoin, because --rejoin would fail for a member whose --initial-cluster lists only itself.
     if (hasEtcdFlags) return `start it with "--auto-rejoin". ${loss}`;
@@ -102,12 +106,13 @@ export function replacementAdvice({ members, flags }: AdviceContext, member: Mem
     return `start it with ${rejoin} in place of --bootstrap, --auto-rejoin, --restore or --join. ${loss}`;
   }
   const role = member.voter ? [] : ["--learner"];
-  const remove = `run ${raftkvCommandText(flags, "member", "remove", id)}`;
-  if (supervised) return `${remove}, and then ${raftkvCommandText(flags, "start-server", id)}. ${loss}`;
+  const remove = `run ${raftkvCommandText(connectionFlags, "member", "remove", id)}`;
+  if (supervised)
+    return `${remove}, and then ${raftkvCommandText(connectionFlags, "start-server", id)}. ${loss}`;
   if (hasEtcdFlags) {
     const url = `${latest.vitals?.hasPeerTls ? "https" : "http"}://${address}`;
     const add = raftkvCommandText(
-      flags,
+      connectionFlags,
       "member",
       "add",
       member.name || `member-${id}`,
@@ -118,36 +123,36 @@ export function replacementAdvice({ members, flags }: AdviceContext, member: Mem
     return `${remove} and ${add}, and start it with the flags that this prints. ${loss}`;
   }
   const join = quotedCommand("--join", others.map((each) => each.address).join());
-  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkvCommandText(flags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
+  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkvCommandText(connectionFlags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
 }
 
 /** Returns recovery advice for a cluster that has lost its quorum. */
 export function lostQuorumAdvice(
   { members }: AdviceContext,
-  naming: MemberLabeler = labelerById(members),
+  naming: MemberLabeler = createLabelerShowingIds(members),
 ): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
   const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
-  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? INTERIM_RECOVERY_ADVICE;
+  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? ASK_AGAIN_LATER_ADVICE;
   const chosen =
     survivor === null
       ? "the member with the most complete log"
-      : `${naming.labelInInstruction(survivor.id)}, whose log is the most complete of those that answer,`;
+      : `${naming.labelInMidSentence(survivor.id)}, whose log is the most complete of those that answer,`;
   const isSupervised = members.every(({ supervised }) => supervised);
   // A member ignores --force-new-cluster while a marker file shows that its previous start also had the flag. If that
   // file exists, advise deleting it first.
   const mark = survivor?.vitals?.forceMark;
   const unmark = mark
-    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.labelInInstruction(survivor.id)}, `
+    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.labelInMidSentence(survivor.id)}, `
     : "";
   const force = isSupervised
     ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_NEW_CLUSTER_FLAGS}"`
     : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_NEW_CLUSTER_FLAGS}"`;
   const choice =
     survivor &&
-    survivorOrArchiveAdvice(
+    adviceOnBestRecoverySource(
       {
-        memberLabel: naming.labelInInstruction(survivor.id),
+        memberLabel: naming.labelInMidSentence(survivor.id),
         lastIndex: survivor.lastLogIndex,
         commitIndex: survivor.commitIndex,
       },
@@ -178,7 +183,7 @@ export function manualRestoreInstructions(
       : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised, ...REVISION_BUMP_FLAGS)}`;
   return {
     statusCommand: quotedCommand("raftkv", "backup", "status", location, "--json"),
-    restoreSteps: `${restore} (add the agent's options for keys and S3)`,
+    howToRestoreText: `${restore} (add the agent's options for keys and S3)`,
   };
 }
 

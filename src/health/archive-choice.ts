@@ -1,5 +1,8 @@
 /** Compares how much data --force-new-cluster and a restore from an archive would keep after a loss of quorum. */
-import { ACCEPTED_DATA_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import {
+  ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
+  type ArchiveStatus,
+} from "../engine/node/feed/archive-progress.ts";
 
 /** A backup agent counts as absent after this long without a report. It normally reports four times a second. */
 const AGENT_REPORT_TIMEOUT_MS = 5000;
@@ -15,7 +18,7 @@ export interface ArchiveRestoreInstructions {
   /** The quoted command that prints the archive's status as JSON. */
   readonly statusCommand: string;
   /** The restore instructions, worded to follow "To restore it instead,". */
-  readonly restoreSteps: string;
+  readonly howToRestoreText: string;
 }
 
 export type ArchiveProgressReport = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
@@ -34,12 +37,12 @@ export function archiveLocationFromName(name: string): string {
 }
 
 /** Explains whether the surviving log or an archive has more data. `reports` holds each member's view of each archive. */
-export function survivorOrArchiveAdvice(
+export function adviceOnBestRecoverySource(
   survivor: SurvivingLog,
   reports: readonly ArchiveProgressReport[],
   stepsFor: (location: string) => ArchiveRestoreInstructions,
 ): string {
-  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_DATA_LOSS_PREFIX));
+  const real = reports.filter(({ name }) => !name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS));
   const texts = Array.from(
     Map.groupBy(real, ({ name }) => name),
     ([name, all]) => {
@@ -59,7 +62,7 @@ function archiveVersusSurvivorText(
   steps: ArchiveRestoreInstructions,
 ): string {
   const { reportedIndex: index = 0 } = archive;
-  const restore = `To restore it instead, ${steps.restoreSteps}.`;
+  const restore = `To restore it instead, ${steps.howToRestoreText}.`;
   if (index > lastIndex)
     return `reaches entry ${index}${isAgentSilent(archive) ? " or further" : ""}, so a restore keeps more than a force. ${restore}`;
   if (index === 0 || isAgentSilent(archive))

@@ -1,5 +1,8 @@
 /** Derives the health of continuous-backup archives from the members' reports. An archive whose state is unknown is a problem. */
-import { ACCEPTED_DATA_LOSS_PREFIX, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import {
+  ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
+  type ArchiveStatus,
+} from "../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../engine/kv/cluster-version.ts";
 import { NO_CONNECTION_FLAGS, raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
@@ -27,7 +30,7 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
   );
   // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
   // such records like real archives, so they are filtered out.
-  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_DATA_LOSS_PREFIX));
+  const real = reports.filter(({ name }) => !name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS));
   // Report an outdated backup agent only once all members are upgraded. Agents are upgraded last, so an earlier report
   // would make `raftkv check` fail during a rolling upgrade.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= MIN_VERSION_FOR_LINEAGE);
@@ -102,14 +105,14 @@ export function archiveWarnings(
  * Such a gap cannot be fixed, and lasts for the whole retention period. As a warning, it would fail `raftkv check` for
  * days and hide new problems. If the latest state cannot be restored, the agent reports that separately as a fault.
  */
-export function archiveGapNote(archive: ArchiveStatus): string | null {
+export function describeArchiveGap(archive: ArchiveStatus): string | null {
   if (archive.gaps === undefined) return null;
-  const latest = isRestorable(archive) ? "can be restored" : "is not known to be restorable";
+  const latest = isNewestStateKnownRestorable(archive) ? "can be restored" : "is not known to be restorable";
   return `The archive ${archive.name} ${archive.gaps}. Its latest state ${latest}.`;
 }
 
-export function archiveGapNotes(members: readonly MemberStatus[]): readonly string[] {
-  return mergeArchiveStatuses(members).flatMap((archive) => archiveGapNote(archive) ?? []);
+export function describeArchiveGaps(members: readonly MemberStatus[]): readonly string[] {
+  return mergeArchiveStatuses(members).flatMap((archive) => describeArchiveGap(archive) ?? []);
 }
 
 /** Returns one line with an archive's lag and its last test restore. */
@@ -123,12 +126,12 @@ function lagText(archive: ArchiveStatus): string {
   const { lagMs, mayLagMore, gaps } = archive;
   const andGap = gaps === undefined ? "" : ", and with a gap";
   if (lagMs > 0 && !mayLagMore) return `${(lagMs / 1000).toFixed(1)} s behind${andGap}`;
-  if (!isRestorable(archive)) return `not known to be restorable${andGap}`;
+  if (!isNewestStateKnownRestorable(archive)) return `not known to be restorable${andGap}`;
   return gaps === undefined ? "the archive has every write" : "up to date, but with a gap";
 }
 
 /** Returns whether the newest state in the archive is known to be restorable. That state may still lag behind the cluster. */
-function isRestorable(archive: ArchiveStatus): boolean {
+function isNewestStateKnownRestorable(archive: ArchiveStatus): boolean {
   return !archive.mayLagMore && archive.fault === "" && !isAgentSilent(archive);
 }
 

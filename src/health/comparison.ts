@@ -22,34 +22,34 @@ const RETRY_DELAY_MS = 100;
  * Members hash their state at a future log index: the highest applied index plus one of these offsets. If a member has
  * passed that index before the request arrives, the next offset is tried.
  */
-const FUTURE_LOG_INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+const OFFSETS_AHEAD_OF_APPLIED_INDEX: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
-export interface MemberHash {
+export interface MemberDataHash {
   readonly hash: number;
   /** The compacted revision or log index that the hash depends on. Two hashes are comparable only if this field is equal. */
-  readonly baseRevisionOrIndex: number;
+  readonly compactedRevisionOrLogIndex: number;
 }
 
 /** The RPCs that a comparison makes to members. Each has a deadline, and rejects with RaftKvError. */
-export interface ComparisonRpcs {
+export interface DataComparisonRpcs {
   /** Makes a linearizable read at the member, and then resolves to the member's current revision. */
   readLinearizableRevision(id: number): Promise<number>;
-  hashKeysAt(id: number, revision: number): Promise<MemberHash>;
+  hashKeysAt(id: number, revision: number): Promise<MemberDataHash>;
   /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
     /**
      * Hashes the non-key state at log index `index`. The member may use another index, so the result's
-     * `baseRevisionOrIndex` holds the one actually used.
+     * `compactedRevisionOrLogIndex` holds the one actually used.
      */
-    hashAt(id: number, index: number): Promise<MemberHash>;
+    hashAt(id: number, index: number): Promise<MemberDataHash>;
   };
 }
 
 /** Compares the members' data, and resolves to a verdict for each member. `clusterProblems` turns the verdicts into problems. */
-export async function compareMembers(
+export async function compareDataAcrossMembers(
   ids: readonly number[],
-  calls: ComparisonRpcs,
+  calls: DataComparisonRpcs,
   clock: Clock,
   timeoutMs: number = Infinity,
 ): Promise<readonly MemberVerdict[]> {
@@ -58,14 +58,17 @@ export async function compareMembers(
     ;
     await pause(clock, RETRY_DELAY_MS)
   ) {
-    const verdicts = await compareOnce(ids, calls);
+    const verdicts = await compareMemberDataOnce(ids, calls);
     const isDecided =
       verdicts.every(({ state }) => state === "equal") || verdicts.some(({ state }) => state === "differs");
     if (isDecided || clock.nowMs() >= endMs) return verdicts.toSorted((a, b) => a.id - b.id);
   }
 }
 
-async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promise<readonly MemberVerdict[]> {
+async function compareMemberDataOnce(
+  ids: readonly number[],
+  calls: DataComparisonRpcs,
+): Promise<readonly MemberVerdict[]> {
   const verdicts: MemberVerdict[] = [];
   /** Calls the members that have no verdict yet. */
   const ask = async <T>(what: string, call: (id: number) => Promise<T>): Promise<ReadonlyMap<number, T>> => {
@@ -85,7 +88,7 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
     const why = `it serves revision ${own}, after revision ${revision} was served`;
     if (own < revision) verdicts.push({ id, state: "differs", why });
   }
-  const judge = (hashes: ReadonlyMap<number, MemberHash>, what: string, whyUnknown: string): void => {
+  const judge = (hashes: ReadonlyMap<number, MemberDataHash>, what: string, whyUnknown: string): void => {
     const all = [...hashes.values()];
     for (const [id, { hash }] of hashes) {
       if (!areHashesComparable(hashes)) verdicts.push({ id, state: "unknown", why: whyUnknown });
@@ -97,7 +100,7 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
   judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
   const { rest } = calls;
   if (rest !== undefined) {
-    for (const lead of FUTURE_LOG_INDEX_OFFSETS) {
+    for (const lead of OFFSETS_AHEAD_OF_APPLIED_INDEX) {
       const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
       hashes = await ask("hashing its state", (id) => rest.hashAt(id, index));
       if (areHashesComparable(hashes)) break;
@@ -107,6 +110,9 @@ async function compareOnce(ids: readonly number[], calls: ComparisonRpcs): Promi
   return ids.map((id) => verdicts.find((each) => each.id === id) ?? { id, state: "equal", why: "" });
 }
 
-function areHashesComparable(hashes: ReadonlyMap<number, MemberHash>): boolean {
-  return new Set(Array.from(hashes.values(), ({ baseRevisionOrIndex }) => baseRevisionOrIndex)).size <= 1;
+function areHashesComparable(hashes: ReadonlyMap<number, MemberDataHash>): boolean {
+  return (
+    new Set(Array.from(hashes.values(), ({ compactedRevisionOrLogIndex }) => compactedRevisionOrLogIndex))
+      .size <= 1
+  );
 }

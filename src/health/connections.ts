@@ -1,7 +1,7 @@
 /** Explains why a member cannot be reached, and how to fix that. */
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import { quotedCommand } from "./command-text.ts";
-import { labelerById, type MemberLabeler } from "./naming.ts";
+import { createLabelerShowingIds, type MemberLabeler } from "./naming.ts";
 
 type PeerFailure = ServerStatus["peerFailures"][number];
 
@@ -41,7 +41,7 @@ export function connectFailureAdvice({ cause, detail }: PeerFailure, address: st
 export function peerConnectionWarnings(
   { peerFailures = [] }: ServerStatus,
   members: readonly MemberStatus[],
-  naming: MemberLabeler = labelerById(members),
+  naming: MemberLabeler = createLabelerShowingIds(members),
 ): readonly string[] {
   return peerFailures.flatMap((failure) => {
     const other = members.find(({ id }) => id === failure.id);

@@ -10,8 +10,8 @@ import { sendUnaryRequest } from "../net/grpc/client/unary-call.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { encodeFields, messageDecoder, type EtcdMessages } from "../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../net/wire/wire.ts";
-import { defined } from "../base/assert.ts";
-import { compareMembers, type MemberHash, type ComparisonRpcs } from "./comparison.ts";
+import { requireDefined } from "../base/assert.ts";
+import { compareDataAcrossMembers, type MemberDataHash, type DataComparisonRpcs } from "./comparison.ts";
 import { RPC } from "../net/methods.ts";
 
 /** Metadata that makes HashKV hash the in-memory key index. That reads no values, and does not depend on compactions. */
@@ -54,10 +54,10 @@ export async function dialAndCompareMembers(
   const endMs = clock.nowMs() + timeoutMs;
   const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
   const at = (id: number): MemberClient => ({
-    rpc: defined(clients.get(id), "a member has a client"),
+    rpc: requireDefined(clients.get(id), "a member has a client"),
     capTimeoutMs: within,
   });
-  const rest: ComparisonRpcs["rest"] = {
+  const rest: DataComparisonRpcs["rest"] = {
     appliedIndex: async (id) => Number((await fetchStatus(at(id))).raftAppliedIndex),
     hashAt: (id, index) => fetchNonKeyStateHash(at(id), index),
   };
@@ -65,7 +65,7 @@ export async function dialAndCompareMembers(
   // Hashing the non-key state, such as users and leases, requires cluster version 2 or later.
   const hasRest = usesIndex && running.every(({ server }) => (server?.clusterVersion ?? 0) >= 2);
   try {
-    return await compareMembers(
+    return await compareDataAcrossMembers(
       [...clients.keys()],
       {
         readLinearizableRevision: (id) => readLinearizableRevision(at(id)),
@@ -93,7 +93,11 @@ async function readLinearizableRevision(client: MemberClient): Promise<number> {
   return Number((await fetchStatus(client)).header?.revision ?? 0);
 }
 
-async function fetchKeyHash(client: MemberClient, revision: number, usesIndex: boolean): Promise<MemberHash> {
+async function fetchKeyHash(
+  client: MemberClient,
+  revision: number,
+  usesIndex: boolean,
+): Promise<MemberDataHash> {
   const request = encodeFields("HashKVRequest", { revision });
   const answer = await callMaintenance(
     client,
@@ -103,16 +107,16 @@ async function fetchKeyHash(client: MemberClient, revision: number, usesIndex: b
     usesIndex ? [[KEY_INDEX_HASH_HEADER, "1"]] : [],
   );
   const fields = messageDecoder("HashKVResponse")(answer);
-  return { hash: fields.hash, baseRevisionOrIndex: usesIndex ? 0 : Number(fields.compact_revision) };
+  return { hash: fields.hash, compactedRevisionOrLogIndex: usesIndex ? 0 : Number(fields.compact_revision) };
 }
 
-async function fetchNonKeyStateHash(client: MemberClient, index: number): Promise<MemberHash> {
+async function fetchNonKeyStateHash(client: MemberClient, index: number): Promise<MemberDataHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
   const answer = await callMaintenance(client, "HashKV", request, HASH_TIMEOUT_MS, [
     [NON_KEY_STATE_HASH_HEADER, "1"],
   ]);
   const fields = messageDecoder("HashKVResponse")(answer);
-  return { hash: fields.hash, baseRevisionOrIndex: Number(fields.hash_revision) };
+  return { hash: fields.hash, compactedRevisionOrLogIndex: Number(fields.hash_revision) };
 }
 
 function fetchStatus(client: MemberClient): Promise<EtcdMessages["StatusResponse"]> {

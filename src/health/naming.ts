@@ -17,26 +17,26 @@ export interface MemberLabeler {
   /** Returns the member's label for the start of a sentence, such as "Server 1 (m2)". */
   labelAtSentenceStart(id: number): string;
   /** Returns the member's label for an instruction to the operator, such as "server 1 (m2)". */
-  labelInInstruction(id: number): string;
+  labelInMidSentence(id: number): string;
   /** Returns a short label for one or more members, such as "server 1, 2". */
   shortLabelFor(ids: readonly number[], separator?: string): string;
 }
 
 /** Names members for commands and probes, such as "Server 1 (m2)". */
-export function labelerById(members: readonly NamedMember[]): MemberLabeler {
+export function createLabelerShowingIds(members: readonly NamedMember[]): MemberLabeler {
   return {
     labelAtSentenceStart: (id) => `Server ${id}${parenthesizedMemberName(members, id)}`,
-    labelInInstruction: (id) => `server ${id}${parenthesizedMemberName(members, id)}`,
+    labelInMidSentence: (id) => `server ${id}${parenthesizedMemberName(members, id)}`,
     shortLabelFor: (ids, separator = ", ") => `server ${ids.join(separator)}`,
   };
 }
 
 /** Names members for the dashboard, such as "m2". */
-export function labelerByName(members: readonly NamedMember[]): MemberLabeler {
+export function createLabelerShowingNames(members: readonly NamedMember[]): MemberLabeler {
   const nameOf = (id: number): string => memberName(members, id);
   return {
     labelAtSentenceStart: nameOf,
-    labelInInstruction: nameOf,
+    labelInMidSentence: nameOf,
     shortLabelFor: (ids, separator = ", ") => ids.map(nameOf).join(separator),
   };
 }

@@ -7,7 +7,7 @@ import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from ".
 import { clockWarnings } from "./clocks.ts";
 import { peerConnectionWarnings } from "./connections.ts";
 import { resourceWarnings } from "./vital-warnings.ts";
-import { mergeArchiveStatuses, archiveWarnings, archiveGapNotes } from "./archives.ts";
+import { mergeArchiveStatuses, archiveWarnings, describeArchiveGaps } from "./archives.ts";
 import { standbySummaryLines, standbyProblems } from "./standby.ts";
 import {
   unreachableMemberText,
@@ -26,7 +26,7 @@ import {
   type SuggestedConnectionFlags,
 } from "./command-text.ts";
 import { incidentNotes, incidentWarnings } from "./incidents.ts";
-import { labelerById, type MemberLabeler } from "./naming.ts";
+import { createLabelerShowingIds, type MemberLabeler } from "./naming.ts";
 
 /** All problem kinds, the most severe first. "error" means that writes fail on one server or on all. */
 const PROBLEM_KINDS = {
@@ -137,12 +137,12 @@ export const NO_LEADER_PROBLEM: Problem = problem(
 
 /** Returns the problems that affect the clients of this one server. */
 export function serverProblems(server: ServerHealth): readonly Problem[] {
-  const naming = labelerById([]);
+  const naming = createLabelerShowingIds([]);
   const leader = server.leaderId === undefined ? [NO_LEADER_PROBLEM] : [];
   return sortedBySeverity([
     ...leader,
     ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
-    ...alarmProblems(server, naming, { members: [], flags: NO_CONNECTION_FLAGS }),
+    ...alarmProblems(server, naming, { members: [], connectionFlags: NO_CONNECTION_FLAGS }),
     ...forkedHistoryProblems(server, naming),
     ...memberLocalProblems(server, naming),
   ]);
@@ -155,16 +155,16 @@ export function serverProblems(server: ServerHealth): readonly Problem[] {
 export function clusterProblems(
   members: readonly MemberStatus[],
   callerMs: number | null = null,
-  /** The results of `compareMembers`, if it has run. */
+  /** The results of `compareDataAcrossMembers`, if it has run. */
   verdicts?: readonly MemberVerdict[],
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
-  naming: MemberLabeler = labelerById(members),
+  naming: MemberLabeler = createLabelerShowingIds(members),
 ): readonly Problem[] {
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
   // Take alarms from the most up-to-date server, because a lagging one may still show a disarmed alarm.
   const latest = mostUpToDateStatus(members);
-  const situation = { members, flags };
+  const situation = { members, connectionFlags: flags };
   const memberProblems = (member: MemberStatus): readonly Problem[] => {
     const { id, address, server } = member;
     if (server === null) {
@@ -196,7 +196,7 @@ export function clusterProblems(
       ),
       ...memberLocalProblems(server, naming),
       ...(leaderId === null || leaderId === id ? forkedHistoryProblems(server, naming) : []),
-      ...(verdicts === undefined ? [] : comparisonProblems(id, verdicts, naming)),
+      ...(verdicts === undefined ? [] : dataComparisonProblems(id, verdicts, naming)),
     ];
   };
   const standby = latest?.standby ?? latest?.takenOver;
@@ -223,10 +223,10 @@ function prefixQuotaProblem(flags: SuggestedConnectionFlags): Problem {
 }
 
 /** Returns notes that need no action, such as a rate limit that is delaying calls as intended. */
-export function clusterNotes(
+export function informationalClusterNotices(
   members: readonly MemberStatus[],
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
-  naming: MemberLabeler = labelerById(members),
+  naming: MemberLabeler = createLabelerShowingIds(members),
 ): readonly string[] {
   const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
   const delays = `The rate of a limit has delayed calls within the last minute. ${raftkvCommandText(flags, "limit", "list")} shows which, and ${raftkvCommandText(flags, "top")} shows the clients. If they need more, raise that limit.`;
@@ -237,7 +237,7 @@ export function clusterNotes(
   );
   return [
     ...standbySummaryLines(members),
-    ...archiveGapNotes(members),
+    ...describeArchiveGaps(members),
     ...(isDelaying ? [delays] : []),
     ...incidents,
   ];
@@ -334,7 +334,7 @@ function alarmProblems(
   naming: MemberLabeler,
   situation: AdviceContext,
 ): readonly Problem[] {
-  const disarm = etcdctlCommandText(situation.flags, "alarm", "disarm");
+  const disarm = etcdctlCommandText(situation.connectionFlags, "alarm", "disarm");
   const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;
   const noSpace = standby
     ? 'The alarm NOSPACE stops the standby. Raise its quota, or delete keys at the source and run "raftkv follow run --reload". The agent then ends the alarm.'
@@ -370,7 +370,7 @@ function forkedHistoryProblems(
   );
 }
 
-function comparisonProblems(
+function dataComparisonProblems(
   id: number,
   verdicts: readonly MemberVerdict[],
   naming: MemberLabeler,

@@ -3,7 +3,7 @@ import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { clusterProblems, type ProblemKind } from "./problems.ts";
-import { labelerById } from "./naming.ts";
+import { createLabelerShowingIds } from "./naming.ts";
 import { NO_CONNECTION_FLAGS, type SuggestedConnectionFlags } from "./command-text.ts";
 
 export interface StopVerdict {
@@ -41,7 +41,7 @@ export function assessSafeToStop(
   committedIndex: number,
   flags: SuggestedConnectionFlags = NO_CONNECTION_FLAGS,
 ): StopVerdict {
-  const named = labelerById(members).labelAtSentenceStart;
+  const named = createLabelerShowingIds(members).labelAtSentenceStart;
   const member = members.find((each) => each.id === id);
   const others = members.filter((each) => each.id !== id);
   const problems = clusterProblems(members, null, undefined, flags);

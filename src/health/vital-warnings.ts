@@ -1,7 +1,7 @@
 /** Early warnings about a member's disk, memory, connections and certificates, raised before calls fail. */
 import { LOW_DISK_WARNING_BYTES } from "../engine/node/maintenance/disk-policy.ts";
 import type { ServerStatus, Vitals } from "../net/wire/wire.ts";
-import { CERTIFICATE_WARNING_SECONDS } from "../net/certificate-warning.ts";
+import { WARN_SECONDS_BEFORE_CERT_EXPIRY } from "../net/certificate-warning.ts";
 
 type ResourceWarningKind =
   | "certificateExpired"
@@ -18,12 +18,12 @@ type ResourceWarningKind =
 type Warning = readonly [kind: ResourceWarningKind, text: string];
 
 /** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */
-const USAGE_WARNING_RATIO = 0.9;
+const WARN_AT_FRACTION_OF_LIMIT = 0.9;
 /**
- * The warning threshold for the key index's memory. It is above USAGE_WARNING_RATIO because a healthy member can stay
+ * The warning threshold for the key index's memory. It is above WARN_AT_FRACTION_OF_LIMIT because a healthy member can stay
  * at 90% of the limit, the level at which its history is compacted.
  */
-const KEY_INDEX_WARNING_RATIO = 0.95;
+const WARN_AT_FRACTION_OF_KEY_INDEX_LIMIT = 0.95;
 
 /** Returns a member's resource warnings. Members of earlier releases report only their free disk space. */
 export function resourceWarnings(server: ServerStatus): readonly Warning[] {
@@ -37,7 +37,7 @@ function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: Serve
   const freeBytes = (vitals ?? usage)?.freeDiskBytes ?? Infinity;
   const storeBytes = vitals?.storeBytes ?? 0;
   const isLow =
-    freeBytes < LOW_DISK_WARNING_BYTES || storeBytes >= USAGE_WARNING_RATIO * (storeBytes + freeBytes);
+    freeBytes < LOW_DISK_WARNING_BYTES || storeBytes >= WARN_AT_FRACTION_OF_LIMIT * (storeBytes + freeBytes);
   if (isLow && !diskFull && !diskShort) {
     const mebibytes = Math.max(LOW_DISK_WARNING_BYTES / 2 ** 20, Math.floor(freeBytes / 2 ** 20) + 1);
     warnings.push([
@@ -94,7 +94,7 @@ function nearLimitWarning(
   limit: number,
   text: string,
 ): readonly Warning[] {
-  const share = kind === "indexLow" ? KEY_INDEX_WARNING_RATIO : USAGE_WARNING_RATIO;
+  const share = kind === "indexLow" ? WARN_AT_FRACTION_OF_KEY_INDEX_LIMIT : WARN_AT_FRACTION_OF_LIMIT;
   return used >= share * limit ? [[kind, `uses ${Math.floor((100 * used) / limit)} % of ${text}`]] : [];
 }
 
@@ -102,7 +102,7 @@ export function certificateWarnings({
   certificateFile,
   certificateSecondsLeft = Infinity,
 }: Pick<Vitals, "certificateFile" | "certificateSecondsLeft">): readonly Warning[] {
-  if (certificateSecondsLeft >= CERTIFICATE_WARNING_SECONDS) return [];
+  if (certificateSecondsLeft >= WARN_SECONDS_BEFORE_CERT_EXPIRY) return [];
   const advice = `Replace ${certificateFile}; that needs no restart.`;
   if (certificateSecondsLeft < 0)
     return [["certificateExpired", `has an expired certificate, so new connections fail. ${advice}`]];

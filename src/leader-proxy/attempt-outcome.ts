@@ -4,10 +4,10 @@ import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import { STATUS, type GrpcError } from "../net/grpc/status.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
 import type { GenericResponse, KeyValue, WireCode } from "../net/wire/wire.ts";
-import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
+import { failedReply, OK_REPLY, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 export type AttemptOutcome =
-  | { readonly kind: "answered"; readonly reply: FrontendReply }
+  | { readonly kind: "answered"; readonly reply: ReplyFromFrontend }
   /**
    * The attempt got no final answer, so the call may be sent to another leader. `mayHaveTakenEffect` means that the write may
    * have taken effect, or still may. `reason` is the leader's explanation, such as a full disk, or null.

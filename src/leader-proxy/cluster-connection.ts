@@ -6,9 +6,9 @@ import type { ServerStatus } from "../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
 import { remainingMs, type Deadline } from "../base/deadline.ts";
 import {
-  ServerClients,
+  MemberRpcClients,
   type StatusAnswer,
-  type ServerClient,
+  type MemberRpcClient,
   type ServerConnection,
 } from "./server-clients.ts";
 
@@ -49,16 +49,16 @@ interface LeaderWaiter {
  */
 export class ClusterConnection {
   /** The members that did not respond to the last `pollMemberStatuses`, each with the wall-clock time of its first missed poll. */
-  unreachableSinceMs: ReadonlyMap<MemberId, number> = new Map();
+  unreachableSinceMsByMember: ReadonlyMap<MemberId, number> = new Map();
   readonly #onMembersChanged: (cluster: Cluster) => void;
   readonly #members: KnownMembers;
-  readonly #clients: ServerClients;
+  readonly #clients: MemberRpcClients;
   #leader: TermLeader | null = null;
   /** The highest term in which a server was known to lead. */
   #highestTerm: Term = 0;
   readonly #leaderWaiters = new Set<LeaderWaiter>();
   /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
-  readonly #pendingPolls = new Set<ServerClient>();
+  readonly #clientsWithPendingStatusCall = new Set<MemberRpcClient>();
   #pollTimer: ReturnType<typeof setTimeout> | null = null;
   #pollCount = 0;
   #closed = false;
@@ -66,7 +66,7 @@ export class ClusterConnection {
   constructor({ cluster, dialer, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
     this.#onMembersChanged = onMembers;
     this.#members = new KnownMembers(cluster, addresses);
-    this.#clients = new ServerClients(this.#members.cluster, dialer);
+    this.#clients = new MemberRpcClients(this.#members.cluster, dialer);
   }
 
   /** The cluster's id and members, as last reported by the leader. */
@@ -80,8 +80,8 @@ export class ClusterConnection {
   }
 
   /** Returns the RPC client for a member, or null if `id` is not a member. */
-  client(id: MemberId): ServerClient | null {
-    return this.#clients.client(id);
+  clientForMember(id: MemberId): MemberRpcClient | null {
+    return this.#clients.clientForMember(id);
   }
 
   /** Resolves to the leader once it is known; to null after the deadline or when the connection is closed. */
@@ -133,19 +133,21 @@ export class ClusterConnection {
   }
 
   /** Asks all members for their status. */
-  async statuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
+  async fetchAllStatuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
     // Also poll the alternative addresses that followers have reported, because a member may have moved there.
-    const alternatives = this.#clients.connections.filter(({ id, client }) => this.client(id) !== client);
+    const alternatives = this.#clients.connections.filter(
+      ({ id, client }) => this.clientForMember(id) !== client,
+    );
     for (const connection of alternatives) this.#pollStatus(connection);
     return Promise.all(this.#clients.ids.map((id) => this.#fetchStatus(id, timeoutMs)));
   }
 
   /** Returns the members with their status. */
   async pollMemberStatuses(): Promise<readonly ObservedMember[]> {
-    const answers = await this.statuses(STATUS_TIMEOUT_MS);
+    const answers = await this.fetchAllStatuses(STATUS_TIMEOUT_MS);
     const silent = answers.filter(({ status }) => status === null);
-    this.unreachableSinceMs = new Map(
-      silent.map(({ id }) => [id, this.unreachableSinceMs.get(id) ?? Date.now()]),
+    this.unreachableSinceMsByMember = new Map(
+      silent.map(({ id }) => [id, this.unreachableSinceMsByMember.get(id) ?? Date.now()]),
     );
     return this.cluster.members.map(({ id, address, voter }) => {
       const { status: server = null, failureDetails } = answers.find((answer) => answer.id === id) ?? {};
@@ -179,10 +181,10 @@ export class ClusterConnection {
   }
 
   #pollStatus({ id, client }: ServerConnection): void {
-    if (this.#pendingPolls.has(client)) return;
-    this.#pendingPolls.add(client);
+    if (this.#clientsWithPendingStatusCall.has(client)) return;
+    this.#clientsWithPendingStatusCall.add(client);
     client.send("Status", {}, STATUS_TIMEOUT_MS, (answer) => {
-      this.#pendingPolls.delete(client);
+      this.#clientsWithPendingStatusCall.delete(client);
       if (!(answer instanceof RaftKvError) && this.#clients.isExpectedServer(id, answer))
         this.#updateFromStatus(id, answer);
     });
@@ -192,7 +194,7 @@ export class ClusterConnection {
     if (this.#closed) return;
     this.#updateMembers(status);
     const { role, term } = status;
-    if (role !== "leader" || term < this.#highestTerm || this.client(id) === null) return;
+    if (role !== "leader" || term < this.#highestTerm || this.clientForMember(id) === null) return;
     const leader = { id, term };
     this.#highestTerm = term;
     this.#leader = leader;
@@ -202,11 +204,11 @@ export class ClusterConnection {
   }
 
   #updateMembers(status: ServerStatus): void {
-    const changed = this.#members.update(status);
+    const changed = this.#members.updateAndReportWhatChanged(status);
     if (changed === "nothing") return;
     this.#clients.setServers(this.#members.serversToPoll);
     // Forget a leader that is no longer in the member list, although it keeps leading until its removal is committed.
-    if (this.#leader !== null && this.client(this.#leader.id) === null) this.#leader = null;
+    if (this.#leader !== null && this.clientForMember(this.#leader.id) === null) this.#leader = null;
     if (changed === "cluster") this.#onMembersChanged(this.cluster);
   }
 

@@ -31,7 +31,7 @@ export function fillDefaultAddresses(members: Configuration, addressOf: DefaultA
 }
 
 /** Blanks each address that equals config.ini's default, so that a saved member list follows later changes to config.ini. */
-export function clearDefaultAddresses(
+export function withDefaultAddressesBlanked(
   members: Configuration,
   addressOf: DefaultAddressLookup,
 ): Configuration {

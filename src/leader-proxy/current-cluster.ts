@@ -5,11 +5,11 @@ import type { ServerStatus } from "../net/wire/wire.ts";
 import type { WireCode } from "../net/wire/wire.ts";
 import { NO_LEADER_PROBLEM, serverProblems, type Problem } from "../health/problems.ts";
 import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
-import { failedReply, type FrontendReply } from "./frontend-reply.ts";
+import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
 /** How long an urgent health check waits for the leader: well below the 1 s timeout of a Kubernetes liveness probe. */
-const URGENT_HEALTH_TIMEOUT_MS = 300;
+const URGENT_HEALTH_CHECK_TIMEOUT_MS = 300;
 
 /** Holds the connection to the cluster that calls are routed to. Calls wait while the StartRaft RPC replaces the cluster. */
 export class CurrentCluster {
@@ -75,7 +75,7 @@ export class CurrentCluster {
   }
 
   /** Returns the error reply for a call that found no cluster to route to within `budgetMs` (see `waitForConnection`). */
-  noClusterReply(budgetMs: number): FrontendReply {
+  noClusterReply(budgetMs: number): ReplyFromFrontend {
     const { code, error } = this.noClusterError;
     if (code === "NO_CLUSTER") return failedReply(code, error);
     return failedReply(
@@ -89,14 +89,14 @@ export class CurrentCluster {
    * list instead of waiting for a slow leader.
    */
   problems(isUrgent: boolean): Promise<readonly Problem[]> {
-    const asked = this.#leaderStatus().then((leader) =>
+    const asked = this.#fetchLeaderStatus().then((leader) =>
       leader === null ? [NO_LEADER_PROBLEM] : serverProblems(leader),
     );
-    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_HEALTH_TIMEOUT_MS).then(() => [])]) : asked;
+    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_HEALTH_CHECK_TIMEOUT_MS).then(() => [])]) : asked;
   }
 
   /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */
-  async #leaderStatus(): Promise<ServerStatus | null> {
+  async #fetchLeaderStatus(): Promise<ServerStatus | null> {
     const connection = this.#connection;
     if (connection === null) return null;
     for (let attempts = 0; attempts < 2; attempts++) {

@@ -16,10 +16,10 @@ export class KnownMembers {
   #cluster: Cluster;
   readonly #addressOverrides: AddressOverrides;
   /** The term and configuration index of the member list last reported by a leader, or -1 before any such report. */
-  #reportingLeaderTerm: Term = -1;
+  #termOfLatestMemberList: Term = -1;
   #configurationIndex: LogIndex = -1;
   /** Members and addresses that a follower has reported, but that the leader has not confirmed. */
-  #unconfirmedMembers: readonly Member[] = [];
+  #membersUnconfirmedByLeader: readonly Member[] = [];
 
   constructor(cluster: Cluster, addresses: AddressOverrides) {
     this.#addressOverrides = addresses;
@@ -35,27 +35,33 @@ export class KnownMembers {
 
   /** The servers to poll when looking for the leader: the known members, then those that only followers have reported. */
   get serversToPoll(): readonly Member[] {
-    return [...this.#cluster.members, ...this.#unconfirmedMembers];
+    return [...this.#cluster.members, ...this.#membersUnconfirmedByLeader];
   }
 
   /**
    * Updates the member list from a server's status. Returns "cluster" if the member list changed, and "servers" if only
    * `serversToPoll` changed.
    */
-  update({ role, term, members, configurationIndex }: ReportedMembers): "nothing" | "servers" | "cluster" {
+  updateAndReportWhatChanged({
+    role,
+    term,
+    members,
+    configurationIndex,
+  }: ReportedMembers): "nothing" | "servers" | "cluster" {
     if (members.length === 0) return "nothing";
     const isLatest =
-      term > this.#reportingLeaderTerm ||
-      (term === this.#reportingLeaderTerm && configurationIndex >= this.#configurationIndex);
+      term > this.#termOfLatestMemberList ||
+      (term === this.#termOfLatestMemberList && configurationIndex >= this.#configurationIndex);
     if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
     // Ignore the report if neither its term nor its configuration index is newer. A report with a later term counts
     // even with a lower index, because a new leader may have truncated a membership change.
-    if (term <= this.#reportingLeaderTerm && configurationIndex <= this.#configurationIndex) return "nothing";
+    if (term <= this.#termOfLatestMemberList && configurationIndex <= this.#configurationIndex)
+      return "nothing";
     const known = new Set(this.serversToPoll.map(memberKey));
     const candidates = members
       .map((member) => this.#withAddressOverride(member))
       .filter((member) => !known.has(memberKey(member)));
-    this.#unconfirmedMembers = [...this.#unconfirmedMembers, ...candidates];
+    this.#membersUnconfirmedByLeader = [...this.#membersUnconfirmedByLeader, ...candidates];
     return candidates.length === 0 ? "nothing" : "servers";
   }
 
@@ -64,10 +70,10 @@ export class KnownMembers {
     term: Term,
     index: LogIndex,
   ): "nothing" | "servers" | "cluster" {
-    const hadCandidates = this.#unconfirmedMembers.length > 0;
-    this.#reportingLeaderTerm = term;
+    const hadCandidates = this.#membersUnconfirmedByLeader.length > 0;
+    this.#termOfLatestMemberList = term;
     this.#configurationIndex = index;
-    this.#unconfirmedMembers = [];
+    this.#membersUnconfirmedByLeader = [];
     const next = members.map((member) => this.#withAddressOverride(member)).toSorted((a, b) => a.id - b.id);
     if (isSameConfiguration(next, this.#cluster.members)) return hadCandidates ? "servers" : "nothing";
     this.#cluster = { ...this.#cluster, members: next };

@@ -9,27 +9,27 @@
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
-import type { ServerClient } from "./server-clients.ts";
+import type { MemberRpcClient } from "./server-clients.ts";
 import { ATTEMPT_HAD_NO_EFFECT, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection, TermLeader } from "./cluster-connection.ts";
-import { failedReply, type FrontendReply } from "./frontend-reply.ts";
+import { failedReply, type ReplyFromFrontend } from "./frontend-reply.ts";
 
 /** Sends a call to one server, and calls `done` once with the classified outcome. */
-export type SendAttempt = (
-  client: ServerClient,
+export type SendToServerFunction = (
+  client: MemberRpcClient,
   timeoutMs: number,
   done: (outcome: AttemptOutcome) => void,
 ) => void;
 
 export interface LeaderCall {
-  readonly send: SendAttempt;
+  readonly send: SendToServerFunction;
   /** The outcome of an attempt that is abandoned without an answer. */
   readonly outcomeIfAbandoned: AttemptOutcome;
   /** Whether the call may be retried after an attempt whose outcome is unknown. */
   readonly isSafeToRetry: boolean;
 }
 
-export type CallResult = { readonly kind: "answered"; readonly reply: FrontendReply } | UnservedCall;
+export type CallResult = { readonly kind: "answered"; readonly reply: ReplyFromFrontend } | UnservedCall;
 
 export interface UnservedCall {
   readonly kind: "unserved";
@@ -41,7 +41,7 @@ export interface UnservedCall {
 }
 
 /** How long to wait for the known leader's reply before searching for a new leader. */
-const LEADER_SEARCH_DELAY_MS = 250;
+const SEARCH_FOR_NEW_LEADER_AFTER_MS = 250;
 /** The pause between failed attempts. */
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
@@ -80,11 +80,11 @@ export async function callLeader(
 }
 
 /** Returns the reply to a call that was not served. */
-export function unservedReply({ mayHaveTakenEffect, reason }: UnservedCall): FrontendReply {
+export function errorReplyForUnservedCall({ mayHaveTakenEffect, reason }: UnservedCall): ReplyFromFrontend {
   return mayHaveTakenEffect
     ? failedReply(
         "UNKNOWN_OUTCOME",
-        `outcome unknown: ${stripNoEffectSuffix(reason)}; the call may still take effect`,
+        `outcome unknown: ${stripClaimThatNothingWasDone(reason)}; the call may still take effect`,
       )
     : failedReply("UNAVAILABLE", `${reason}: nothing was done; see "raftkv status"`);
 }
@@ -93,7 +93,7 @@ export function unservedReply({ mayHaveTakenEffect, reason }: UnservedCall): Fro
  * Strips a trailing "nothing was written" or similar from the last attempt's error, because an earlier attempt may have
  * taken effect.
  */
-function stripNoEffectSuffix(refusal: string): string {
+function stripClaimThatNothingWasDone(refusal: string): string {
   return refusal.replace(/[:;] nothing was (?:written|changed|done)\b.*$/, "");
 }
 
@@ -107,7 +107,7 @@ function sendToLeaderOnce(
   call: LeaderCall,
   deadline: Deadline,
 ): Promise<AttemptOutcome> {
-  const client = cluster.closed ? null : cluster.client(leader.id);
+  const client = cluster.closed ? null : cluster.clientForMember(leader.id);
   if (client === null) return Promise.resolve(ATTEMPT_HAD_NO_EFFECT);
   return new Promise((resolve) => {
     let unwatch: (() => void) | null = null;
@@ -118,7 +118,7 @@ function sendToLeaderOnce(
     };
     const suspicion = setTimeout(() => {
       unwatch = cluster.watchForNewLeader(leader, () => settle(call.outcomeIfAbandoned));
-    }, LEADER_SEARCH_DELAY_MS);
+    }, SEARCH_FOR_NEW_LEADER_AFTER_MS);
     call.send(client, remainingMs(deadline), settle);
   });
 }

@@ -6,16 +6,16 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import { encodeText } from "../base/text.ts";
-import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
+import { encodeWtf8 } from "../base/text.ts";
+import { NO_CREDENTIALS, type CallCredentialsProvider } from "../net/credentials.ts";
 import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
 import { ATTEMPT_OUTCOME_UNKNOWN, classifyPutReply, type AttemptOutcome } from "./attempt-outcome.ts";
 import type { ClusterConnection } from "./cluster-connection.ts";
 import type { CurrentCluster } from "./current-cluster.ts";
-import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
-import { callLeader, unservedReply, type SendAttempt } from "./leader-call.ts";
+import { failedReply, OK_REPLY, type ReplyFromFrontend } from "./frontend-reply.ts";
+import { callLeader, errorReplyForUnservedCall, type SendToServerFunction } from "./leader-call.ts";
 
 /** The timeout of a call that has no deadline. It is long because a new member may have much data to catch up on. */
 const DEFAULT_TIMEOUT_MS = 30_000;
@@ -42,20 +42,27 @@ export class MembershipProxy {
     this.#currentCluster = current;
   }
 
-  add(args: AddMemberArgs, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
-    return this.#sendMembershipChange(membershipChangeSender("AddMember", args, credentials), callerMs);
-  }
-
-  promote(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+  add(
+    args: AddMemberArgs,
+    callerMs: number | null,
+    credentials = NO_CREDENTIALS,
+  ): Promise<ReplyFromFrontend> {
     return this.#sendMembershipChange(
-      membershipChangeSender("PromoteMember", { arg: id }, credentials),
+      sendFunctionForMembershipChange("AddMember", args, credentials),
       callerMs,
     );
   }
 
-  remove(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+  promote(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<ReplyFromFrontend> {
     return this.#sendMembershipChange(
-      membershipChangeSender("RemoveMember", { arg: id }, credentials),
+      sendFunctionForMembershipChange("PromoteMember", { arg: id }, credentials),
+      callerMs,
+    );
+  }
+
+  remove(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<ReplyFromFrontend> {
+    return this.#sendMembershipChange(
+      sendFunctionForMembershipChange("RemoveMember", { arg: id }, credentials),
       callerMs,
     );
   }
@@ -68,9 +75,9 @@ export class MembershipProxy {
     to: MemberId | null,
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
-  ): Promise<FrontendReply> {
+  ): Promise<ReplyFromFrontend> {
     const args = to === null ? {} : { to };
-    const transfer: SendAttempt = (client, timeoutMs, done) => {
+    const transfer: SendToServerFunction = (client, timeoutMs, done) => {
       const settle = (result: GenericResponse | RaftKvError): void => done(classifyTransferReply(result));
       client.send("TransferLeadership", args, timeoutMs, settle, credentials(client.address));
     };
@@ -81,7 +88,7 @@ export class MembershipProxy {
     const leader = await this.#currentCluster.connection?.waitForLeader(
       deadlineIn(MEMBER_REFRESH_TIMEOUT_MS),
     );
-    return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
+    return leader?.id === to ? { ...OK_REPLY, value: encodeWtf8(String(to)) } : reply;
   }
 
   /**
@@ -90,7 +97,11 @@ export class MembershipProxy {
    * - "failedPrecondition" if the leader refuses;
    * - "unavailable" otherwise.
    */
-  ensureVoter(id: MemberId, deadline: Deadline, credentials: Credentials = NO_CREDENTIALS): Promise<void> {
+  ensureVoter(
+    id: MemberId,
+    deadline: Deadline,
+    credentials: CallCredentialsProvider = NO_CREDENTIALS,
+  ): Promise<void> {
     const connecting = this.#currentCluster.waitForConnection(deadline);
     const admission = this.#voterAdditionQueue.then(async () =>
       this.#addOrPromoteUntilVoter(id, await connecting, deadline, credentials),
@@ -103,20 +114,20 @@ export class MembershipProxy {
     id: MemberId,
     cluster: ClusterConnection | null,
     deadline: Deadline,
-    credentials: Credentials,
+    credentials: CallCredentialsProvider,
   ): Promise<void> {
     if (cluster === null) throw errorFromReply(this.#currentCluster.noClusterReply(remainingMs(deadline)));
     let refusals = 0;
     let isDoubtful = false;
     for (;;) {
-      await cluster.statuses(STATUS_TIMEOUT_MS);
+      await cluster.fetchAllStatuses(STATUS_TIMEOUT_MS);
       if (cluster.closed) throw new RaftKvError("unavailable", "the cluster was replaced or stopped");
-      const member = memberOf(cluster.cluster.members, id);
+      const member = findMemberById(cluster.cluster.members, id);
       if (member?.voter === true) return;
       const change =
         member === null
-          ? membershipChangeSender("AddMember", { id, address: "", nonVoter: false }, credentials)
-          : membershipChangeSender("PromoteMember", { arg: id }, credentials);
+          ? sendFunctionForMembershipChange("AddMember", { id, address: "", nonVoter: false }, credentials)
+          : sendFunctionForMembershipChange("PromoteMember", { arg: id }, credentials);
       const reply = await changeMembers(cluster, change, { timeoutMs: remainingMs(deadline), deadline });
       if (reply.code === "OK") return;
       // Count only rejected additions. A rejected promotion just means that the member is still catching up.
@@ -131,14 +142,21 @@ export class MembershipProxy {
         const { error = "" } =
           reply.code === "UNKNOWN_OUTCOME"
             ? reply
-            : unservedReply({ kind: "unserved", mayHaveTakenEffect: true, reason: reply.error ?? "" });
+            : errorReplyForUnservedCall({
+                kind: "unserved",
+                mayHaveTakenEffect: true,
+                reason: reply.error ?? "",
+              });
         throw new RaftKvError("unknownOutcome", error);
       }
       await Bun.sleep(RETRY_DELAY_MS);
     }
   }
 
-  async #sendMembershipChange(change: SendAttempt, callerMs: number | null): Promise<FrontendReply> {
+  async #sendMembershipChange(
+    change: SendToServerFunction,
+    callerMs: number | null,
+  ): Promise<ReplyFromFrontend> {
     const budget = budgetFromNow(callerMs, DEFAULT_TIMEOUT_MS);
     const cluster = await this.#currentCluster.waitForConnection(budget.deadline);
     return cluster === null
@@ -147,11 +165,11 @@ export class MembershipProxy {
   }
 }
 
-function membershipChangeSender(
+function sendFunctionForMembershipChange(
   method: "AddMember" | "PromoteMember" | "RemoveMember",
   args: AddMemberArgs | { readonly arg: MemberId },
-  credentials: Credentials,
-): SendAttempt {
+  credentials: CallCredentialsProvider,
+): SendToServerFunction {
   return (client, timeoutMs, done) => {
     const settle = (result: GenericResponse | RaftKvError): void => done(classifyMembershipReply(result));
     client.send(method, args, timeoutMs, settle, credentials(client.address));
@@ -160,12 +178,12 @@ function membershipChangeSender(
 
 async function changeMembers(
   cluster: ClusterConnection,
-  change: SendAttempt,
+  change: SendToServerFunction,
   budget: CallBudget,
-): Promise<FrontendReply> {
+): Promise<ReplyFromFrontend> {
   const call = { send: change, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: false };
   const result = await callLeader(cluster, call, budget);
-  if (result.kind === "unserved") return unservedReply(result);
+  if (result.kind === "unserved") return errorReplyForUnservedCall(result);
   const refreshUntil = Math.min(budget.deadline, deadlineIn(MEMBER_REFRESH_TIMEOUT_MS));
   if (result.reply.code === "OK") await refreshMembers(cluster, refreshUntil);
   return result.reply;
@@ -184,7 +202,7 @@ function classifyMembershipReply(result: GenericResponse | RaftKvError): Attempt
 function classifyTransferReply(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError) return classifyPutReply(result);
   if (result.success) {
-    const value = encodeText(String(result.leaderId ?? ""));
+    const value = encodeWtf8(String(result.leaderId ?? ""));
     return { kind: "answered", reply: { ...OK_REPLY, value } };
   }
   if (result.code !== "UNAVAILABLE") return classifyMembershipReply(result);
@@ -202,7 +220,7 @@ async function refreshMembers(cluster: ClusterConnection, deadline: Deadline): P
   }
 }
 
-function errorFromReply({ code, error = "" }: FrontendReply): RaftKvError {
+function errorFromReply({ code, error = "" }: ReplyFromFrontend): RaftKvError {
   const isFinal =
     code === "FAILED_PRECONDITION" || code === "INVALID_ARGUMENT" || code === "PERMISSION_DENIED";
   return new RaftKvError(isFinal ? "failedPrecondition" : "unavailable", error);

@@ -14,7 +14,7 @@ export function startupWaitReason({ cause }: RaftKvError): string | null {
   return cause instanceof GrpcError && cause.reason === MEMBER_STARTING_ERROR_REASON ? cause.message : null;
 }
 
-export type ServerClient = RpcClient<"KeyValueStore">;
+export type MemberRpcClient = RpcClient<"KeyValueStore">;
 
 /** The result of a Status call to one server. `status` is null if the expected server did not respond in time. */
 export interface StatusAnswer {
@@ -26,11 +26,11 @@ export interface StatusAnswer {
 /** A client for one address of a server. */
 export interface ServerConnection {
   readonly id: MemberId;
-  readonly client: ServerClient;
+  readonly client: MemberRpcClient;
 }
 
 /** Connections to the servers of one cluster. */
-export class ServerClients {
+export class MemberRpcClients {
   readonly #clusterId: string;
   readonly #dialer: Dialer;
   #connections: readonly ServerConnection[] = [];
@@ -58,7 +58,7 @@ export class ServerClients {
     const before = this.#connections;
     this.#connections = servers.map(({ id, address }) => {
       const same = before.find((other) => other.id === id && other.client.address === address);
-      const dialer = this.#dialer.expectingMember({ clusterId: this.#clusterId, id });
+      const dialer = this.#dialer.withExpectedMember({ clusterId: this.#clusterId, id });
       return same ?? { id, client: new RpcClient("KeyValueStore", address, dialer) };
     });
     const kept = new Set(this.#connections);
@@ -66,7 +66,7 @@ export class ServerClients {
   }
 
   /** Returns the RPC client for a server, or null if the id is unknown. */
-  client(id: MemberId): ServerClient | null {
+  clientForMember(id: MemberId): MemberRpcClient | null {
     return this.#connections.find((connection) => connection.id === id)?.client ?? null;
   }
 
@@ -77,7 +77,7 @@ export class ServerClients {
 
   /** Asks a server for its status. If that fails, `failureDetails` describes what was found at the server's address. */
   async fetchStatusOrFailure(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
-    const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(raftKvErrorOrRethrow);
+    const answer = await this.clientForMember(id)?.call("Status", {}, timeoutMs).catch(raftKvErrorOrRethrow);
     if (answer === undefined) return { id, status: null };
     if (answer instanceof RaftKvError) {
       const waitsFor = startupWaitReason(answer);
@@ -104,7 +104,9 @@ export class ServerClients {
   }
 
   #connectionFailureDetails(id: MemberId): NonNullable<StatusAnswer["failureDetails"]> {
-    const failure = this.#dialer.network.peers.getByAddress(this.client(id)?.address ?? "")?.lastDialFailure;
+    const failure = this.#dialer.network.peers.getByAddress(
+      this.clientForMember(id)?.address ?? "",
+    )?.lastDialFailure;
     if (!failure) return {};
     const { cause, detail, actualMember } = failure;
     const isStranger = actualMember !== undefined && actualMember.clusterId !== this.#clusterId;
@@ -115,7 +117,7 @@ export class ServerClients {
   }
 
   /** Asks all servers for their status. */
-  statuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
+  fetchAllStatuses(timeoutMs: number): Promise<readonly StatusAnswer[]> {
     return Promise.all(this.ids.map(async (id) => ({ id, status: await this.status(id, timeoutMs) })));
   }
 

@@ -3,7 +3,7 @@ import type { Logger } from "../base/observability/logger.ts";
 import { gauge, type Metric } from "../base/observability/metrics.ts";
 import { DAY_MS } from "../base/time.ts";
 import type { CertificateExpiry, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
-import { CERTIFICATE_WARNING_SECONDS } from "./certificate-warning.ts";
+import { WARN_SECONDS_BEFORE_CERT_EXPIRY } from "./certificate-warning.ts";
 
 const CHECK_INTERVAL_MS = 5000;
 
@@ -54,7 +54,7 @@ export class CertificateExpiryMonitor {
     const nowMs = this.#nowMs();
     for (const { file, expiresAtMs } of this.#expiries()) {
       const fields = { file, ends: new Date(expiresAtMs).toISOString() };
-      if (expiresAtMs - nowMs >= 1000 * CERTIFICATE_WARNING_SECONDS) {
+      if (expiresAtMs - nowMs >= 1000 * WARN_SECONDS_BEFORE_CERT_EXPIRY) {
         if (this.#lastWarningByFile.delete(file)) this.#log.info("a certificate was renewed", fields);
         continue;
       }

@@ -1,5 +1,5 @@
 /** Types and helpers for the table of RPC methods in methods.ts. */
-import { NO_KEYS, type RequestFormat, type SchemaDecodedRequest } from "./requests/request-format.ts";
+import { KEYLESS_SPEC, type RequestSpec, type DecodedBySchemaMarker } from "./requests/request-format.ts";
 import type { MethodNames, RpcTypes } from "./wire/wire.ts";
 import type { Decoded } from "./wire/etcd-codec.ts";
 import type { Services } from "../../proto/index.ts";
@@ -81,7 +81,7 @@ interface MethodTraits {
 
 interface MethodSpec<Request> extends Omit<MethodTraits, "check"> {
   readonly rights: PrivilegeClass;
-  readonly format: RequestFormat<Request>;
+  readonly format: RequestSpec<Request>;
   readonly check: PermissionCheckTiming;
   /**
    * How a frontend routes the method; absent if frontends do not route it. Routing checks no permissions: the method's
@@ -104,7 +104,7 @@ export interface MethodDeclaration<Request = unknown> extends MethodSpec<Request
 
 export function declareRpc<Request>(
   rights: PrivilegeClass,
-  format: RequestFormat<Request>,
+  format: RequestSpec<Request>,
   frontend: FrontendRoute | null,
   json: readonly string[],
   traits: MethodTraits = {},
@@ -117,16 +117,16 @@ export function declareRpc<Request>(
 export const etcdRpc: typeof declareRpc = (rights, format, frontend, json, traits) =>
   declareRpc(rights, format, frontend, json, { check: "inHandler", ...traits });
 
-export function peerRpc(
+export function declarePeerRpc(
   peer: NonNullable<MethodTraits["peer"]>,
   traits: MethodTraits = {},
-): MethodSpec<SchemaDecodedRequest> {
-  return declareRpc("raft", NO_KEYS, null, [], { ...traits, peer });
+): MethodSpec<DecodedBySchemaMarker> {
+  return declareRpc("raft", KEYLESS_SPEC, null, [], { ...traits, peer });
 }
 
 type DeclaredMethods<Name, Rows> = {
   readonly [M in keyof Rows]: Rows[M] extends MethodSpec<infer Request>
-    ? MethodDeclaration<[Request] extends [SchemaDecodedRequest] ? GeneratedRequest<Name, M> : Request>
+    ? MethodDeclaration<[Request] extends [DecodedBySchemaMarker] ? ProtobufRequestOf<Name, M> : Request>
     : never;
 };
 
@@ -134,7 +134,7 @@ type DeclaredMethods<Name, Rows> = {
  * The type of a method's request after the server has decoded it with the protobuf schema. For a service without a
  * schema, it is the raw bytes.
  */
-type GeneratedRequest<Name, M> = Name extends keyof Services
+type ProtobufRequestOf<Name, M> = Name extends keyof Services
   ? Services[Name][M & keyof Services[Name]] extends RpcTypes<infer Request, unknown>
     ? Name extends `raft.${string}`
       ? Request

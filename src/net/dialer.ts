@@ -1,54 +1,54 @@
-import { NO_CREDENTIALS, type Credentials } from "./credentials.ts";
+import { NO_CREDENTIALS, type CallCredentialsProvider } from "./credentials.ts";
 import { Dial } from "./dialing/dial.ts";
-import type { MemberIdentity } from "./dialing/outcome.ts";
+import type { ClusterAndMemberId } from "./dialing/outcome.ts";
 import type { Network, DialRoute } from "./dialing/network.ts";
 import { OS_NETWORK } from "./dialing/os-network.ts";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ClientConnection } from "./grpc/client/connector.ts";
-import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
-import type { IdleConnectionEnd } from "./grpc/client/client-hold.ts";
+import type { PeerUrls, UrlChosenForDial } from "./peer-urls.ts";
+import type { IdleConnectionEndReason } from "./grpc/client/client-hold.ts";
 
 /**
  * A peer URL is marked as failed after this long without a response, so that the next dial tries another URL. This
  * timer is separate from the dial's own timeout, and keeps running if the dial is cancelled.
  */
-const URL_FAILOVER_TIMEOUT_MS = 900;
+const MARK_PEER_URL_FAILED_AFTER_MS = 900;
 
 /** Opens connections to other RaftKV processes, and holds the credentials for calls on them. */
 export class Dialer {
   /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
   /** The members' peer URLs, whose schemes decide on TLS. If null, `tls` applies to every address. */
-  readonly urls: PeerUrls | null;
-  readonly credentials: Credentials;
+  readonly peerUrls: PeerUrls | null;
+  readonly credentials: CallCredentialsProvider;
   readonly network: Network;
-  readonly #expectedMember: MemberIdentity | null;
+  readonly #expectedMember: ClusterAndMemberId | null;
 
   constructor(
     tls: ClientTls | null,
     urls: PeerUrls | null = null,
-    credentials: Credentials = NO_CREDENTIALS,
+    credentials: CallCredentialsProvider = NO_CREDENTIALS,
     network: Network = OS_NETWORK,
-    wanted: MemberIdentity | null = null,
+    wanted: ClusterAndMemberId | null = null,
   ) {
     this.tls = tls;
-    this.urls = urls;
+    this.peerUrls = urls;
     this.credentials = credentials;
     this.network = network;
     this.#expectedMember = wanted;
   }
 
-  withCredentials(credentials: Credentials): Dialer {
-    return new Dialer(this.tls, this.urls, credentials, this.network, this.#expectedMember);
+  withCredentials(credentials: CallCredentialsProvider): Dialer {
+    return new Dialer(this.tls, this.peerUrls, credentials, this.network, this.#expectedMember);
   }
 
   /**
    * Returns a dialer for long-lived connections to `member`. It verifies the peer's identity on each new connection,
    * and replaces connections that stop responding.
    */
-  expectingMember(member: MemberIdentity): Dialer {
-    return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
+  withExpectedMember(member: ClusterAndMemberId): Dialer {
+    return new Dialer(this.tls, this.peerUrls, this.credentials, this.network, member);
   }
 
   /**
@@ -58,7 +58,7 @@ export class Dialer {
    */
   lastKnownIp(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);
-    if (this.network.resolver.isAddress(host)) return host;
+    if (this.network.resolver.needsNoLookup(host)) return host;
     return this.network.peers.getByAddress(address)?.lastIp(called) ?? null;
   }
 
@@ -66,20 +66,20 @@ export class Dialer {
    * Opens an idle connection to the member's last known IP address, to detect when the member's process exits. Returns
    * a function that closes the connection.
    */
-  openIdleConnection(address: string, onEnd: (end: IdleConnectionEnd) => void): () => void {
+  connectToDetectPeerExit(address: string, onEnd: (end: IdleConnectionEndReason) => void): () => void {
     const route = this.#routeForUrl(this.#chooseUrl(address));
     const peer = this.network.peers.getByAddress(address);
-    const ip = route.reverseConnection === null ? this.lastKnownIp(address, route.address) : "";
+    const ip = route.connectionOpenedByPeer === null ? this.lastKnownIp(address, route.address) : "";
     if (ip === null) return this.deferFailure(() => onEnd("failed"));
     const release = (): void => {
       peer?.deadConnectionListeners.delete(ended);
       close();
     };
-    const ended = (end: IdleConnectionEnd = "failed"): void => {
+    const ended = (end: IdleConnectionEndReason = "failed"): void => {
       release();
       onEnd(end);
     };
-    const close = this.network.openIdleConnection(route, ip, ended);
+    const close = this.network.connectToDetectPeerExit(route, ip, ended);
     peer?.deadConnectionListeners.add(ended);
     return release;
   }
@@ -118,16 +118,17 @@ export class Dialer {
       wanted === null ? peers.getByAddress(client.address) : peers.registerMember(wanted, client.address);
     const choice = this.#chooseUrl(client.address);
     const silence =
-      this.urls && clock.setTimer(URL_FAILOVER_TIMEOUT_MS, () => choice.reportDialResult(false));
+      this.peerUrls && clock.setTimer(MARK_PEER_URL_FAILED_AFTER_MS, () => choice.reportDialResult(false));
     const dial = new Dial(this.network, {
       route: this.#routeForUrl(choice),
       settings,
       timeoutMs,
       expectedMember: wanted,
-      candidateIps: (resolved) => peer?.candidateIps(choice.address, resolved, wanted !== null) ?? resolved,
+      chooseIpsToTry: (resolved) =>
+        peer?.chooseIpsToTry(choice.address, resolved, wanted !== null) ?? resolved,
       onWrongMember: (member, ip) => peers.suggestIp(member, ip),
-      onTlsFailure: (ip) => peers.suggestIpToAll(ip),
-      done: (outcome) => {
+      onTlsFailure: (ip) => peers.addFallbackIpToUnreachablePeers(ip),
+      onDone: (outcome) => {
         silence?.cancel();
         if ("cause" in outcome) {
           choice.reportDialResult(false);
@@ -137,18 +138,18 @@ export class Dialer {
         const { connection, processId } = outcome;
         if (wanted !== null) choice.reportDialResult(processId !== null);
         done(connection);
-        if (wanted !== null) peer?.addConnection(outcome, () => client.replaceConnection(connection));
+        if (wanted !== null) peer?.addConnection(outcome, () => client.dialReplacementFor(connection));
       },
     });
     return () => dial.cancel();
   }
 
-  #chooseUrl(address: string): UrlChoice {
+  #chooseUrl(address: string): UrlChosenForDial {
     return (
-      this.urls?.choose(address) ?? {
+      this.peerUrls?.choose(address) ?? {
         address,
         isTls: true,
-        reverseConnection: null,
+        connectionOpenedByPeer: null,
         reportDialResult: () => {},
       }
     );
@@ -158,10 +159,10 @@ export class Dialer {
    * Builds the route for a URL. If this dialer has no TLS settings, even an https URL is dialed in plaintext. The peer
    * then responds with an error that explains the mismatch.
    */
-  #routeForUrl({ address, isTls, reverseConnection }: UrlChoice): DialRoute {
-    return { address, tls: isTls ? this.tls : null, reverseConnection };
+  #routeForUrl({ address, isTls, connectionOpenedByPeer }: UrlChosenForDial): DialRoute {
+    return { address, tls: isTls ? this.tls : null, connectionOpenedByPeer };
   }
 }
 
 /** A dialer without TLS or credentials. */
-export const PLAIN_DIALER: Dialer = new Dialer(null);
+export const ANONYMOUS_PLAINTEXT_DIALER: Dialer = new Dialer(null);

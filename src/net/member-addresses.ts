@@ -8,7 +8,7 @@ type MemberAddress = Pick<Member, "id" | "address">;
  * Maps members to their "host:port" addresses. An empty address in the Raft configuration stands for the default, which
  * is derived from base_address and base_port in config.ini.
  */
-export class Addresses {
+export class MemberAddressBook {
   readonly #config: Config;
   readonly #dialOverrides: ReadonlyMap<MemberId, string>;
 
@@ -24,7 +24,7 @@ export class Addresses {
   }
 
   /** Returns the address to store in the Raft configuration, which is "" if it equals the default from config.ini. */
-  storedAddress({ id, address }: MemberAddress): string {
+  addressToStoreInRaftConfig({ id, address }: MemberAddress): string {
     return address === serverAddress(this.#config, id) ? "" : address;
   }
 

@@ -2,17 +2,17 @@ import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
 import { flushConnections } from "./grpc/http2/outbox.ts";
-import type { PaceListener } from "./grpc/http2/pacer.ts";
-import type { Traffic } from "./grpc/http2/stream.ts";
-import { reportedVersion, MAX_SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import type { UploadProgressListener } from "./grpc/http2/pacer.ts";
+import type { TrafficCounters } from "./grpc/http2/stream.ts";
+import { clusterVersionOrDefault, MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import { msUntilNextPoll, type Timer } from "../base/clock.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
-import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
+import type { DisconnectReason, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import { entriesByteLength, type Member, type MemberId } from "../engine/raft/entry.ts";
 import {
   appendEntriesReplyFromWire,
-  appendEntriesToWire,
+  appendEntriesRequestToWire,
   readIndexReplyFromWire,
   requestVoteReplyFromWire,
   timeoutNowReplyFromWire,
@@ -46,8 +46,8 @@ const RECONNECT_INTERVAL_MS = 500;
  * chunks of a snapshot.
  */
 interface PeerClients {
-  readonly priorityClient: RpcClient<"KeyValueStore">;
-  readonly entriesClient: RpcClient<"KeyValueStore">;
+  readonly clientForControlMessages: RpcClient<"KeyValueStore">;
+  readonly clientForLogEntries: RpcClient<"KeyValueStore">;
   readonly snapshotClient: RpcClient<"KeyValueStore">;
   /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
   lastSendProgressAtMs: number | null;
@@ -55,7 +55,7 @@ interface PeerClients {
 
 /** Receives traffic counts and slow-link reports for each peer. */
 export interface LinkObserver {
-  trafficOf(id: MemberId): Traffic;
+  trafficOf(id: MemberId): TrafficCounters;
   /** Called repeatedly with the measured throughput, as long as the link to member `id` is slow. */
   onSlowLink(id: MemberId, bytesPerSecond: number): void;
 }
@@ -97,7 +97,7 @@ export class PeerTransport implements Transport {
   setPeers(peers: Configuration): void {
     const addresses = new Map(peers.map((member) => [member.id, this.#addressOf(member)]));
     for (const [id, peer] of this.#peers) {
-      if (peer.priorityClient.address !== addresses.get(id)) this.#disconnect(id, peer);
+      if (peer.clientForControlMessages.address !== addresses.get(id)) this.#disconnect(id, peer);
     }
     for (const [id, address] of addresses) {
       if (!this.#peers.has(id)) this.#peers.set(id, this.#connect(id, address));
@@ -120,7 +120,7 @@ export class PeerTransport implements Transport {
     switch (request.kind) {
       case "requestVote": {
         const args = { ...request, clusterId: this.#clusterId, to };
-        peer.priorityClient.send(
+        peer.clientForControlMessages.send(
           "RequestVote",
           args,
           this.#electionTimeoutMs,
@@ -129,8 +129,9 @@ export class PeerTransport implements Transport {
         return;
       }
       case "appendEntries": {
-        const args = appendEntriesToWire(request, this.#clusterId, to);
-        const connection = request.entries.length === 0 ? peer.priorityClient : peer.entriesClient;
+        const args = appendEntriesRequestToWire(request, this.#clusterId, to);
+        const connection =
+          request.entries.length === 0 ? peer.clientForControlMessages : peer.clientForLogEntries;
         const bytes = entriesByteLength(request.entries);
         connection.send(
           "AppendEntries",
@@ -153,7 +154,7 @@ export class PeerTransport implements Transport {
       }
       case "timeoutNow": {
         const args = { ...request, clusterId: this.#clusterId, to };
-        peer.priorityClient.send(
+        peer.clientForControlMessages.send(
           "TimeoutNow",
           args,
           this.#electionTimeoutMs,
@@ -164,12 +165,12 @@ export class PeerTransport implements Transport {
       case "readIndex": {
         const args = {
           clusterId: this.#clusterId,
-          supportedVersion: MAX_SUPPORTED_VERSION,
+          supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
           askerId: request.asker?.id ?? 0,
           askerTerm: request.asker?.term ?? 0,
           runId: request.runId,
         };
-        peer.priorityClient.send(
+        peer.clientForControlMessages.send(
           "ReadIndex",
           args,
           this.#atLeastElectionTimeout(READ_INDEX_TIMEOUT_MS),
@@ -179,7 +180,7 @@ export class PeerTransport implements Transport {
       }
       case "hashState": {
         const args = { index: request.index, round: request.round, clusterId: this.#clusterId, to };
-        peer.priorityClient.send(
+        peer.clientForControlMessages.send(
           "HashState",
           args,
           this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
@@ -204,7 +205,7 @@ export class PeerTransport implements Transport {
       case "versions": {
         const decode = (status: ServerStatus): PeerReply =>
           versionsReplyFromStatus(status, to, this.#clusterId);
-        peer.priorityClient.send(
+        peer.clientForControlMessages.send(
           "Status",
           {},
           this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
@@ -226,17 +227,19 @@ export class PeerTransport implements Transport {
     return atMs === null ? null : performance.now() - atMs;
   }
 
-  openIdleConnection(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
+  connectToDetectPeerExit(to: MemberId, onEnd: (end: DisconnectReason) => void): () => void {
     const peer = this.#peers.get(to);
-    if (peer !== undefined) return this.#dialer.openIdleConnection(peer.priorityClient.address, onEnd);
+    if (peer !== undefined)
+      return this.#dialer.connectToDetectPeerExit(peer.clientForControlMessages.address, onEnd);
     return this.#dialer.deferFailure(() => onEnd("failed"));
   }
 
   reachPeers(): number {
     let reached = 0;
-    for (const { priorityClient } of this.#peers.values()) {
-      priorityClient.grpc.ensureConnected();
-      if (this.#dialer.network.peers.getByAddress(priorityClient.address)?.isReachable === true) reached += 1;
+    for (const { clientForControlMessages } of this.#peers.values()) {
+      clientForControlMessages.grpc.ensureConnected();
+      if (this.#dialer.network.peers.getByAddress(clientForControlMessages.address)?.isReachable === true)
+        reached += 1;
     }
     return reached;
   }
@@ -262,16 +265,16 @@ export class PeerTransport implements Transport {
   }
 
   #connect(id: MemberId, address: string): PeerClients {
-    const dialer = this.#dialer.expectingMember({ clusterId: this.#clusterId, id });
-    const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
+    const dialer = this.#dialer.withExpectedMember({ clusterId: this.#clusterId, id });
+    const newClient = (pace?: UploadProgressListener): RpcClient<"KeyValueStore"> =>
       new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
-    const pace: PaceListener = {
+    const pace: UploadProgressListener = {
       progressed: () => (peer.lastSendProgressAtMs = performance.now()),
       onSlowLink: (bytesPerSecond) => this.#observer?.onSlowLink(id, bytesPerSecond),
     };
     const peer: PeerClients = {
-      priorityClient: newClient(),
-      entriesClient: newClient(pace),
+      clientForControlMessages: newClient(),
+      clientForLogEntries: newClient(pace),
       snapshotClient: newClient(pace),
       lastSendProgressAtMs: null,
     };
@@ -286,13 +289,17 @@ export class PeerTransport implements Transport {
   #reconnect(id: MemberId, peer: PeerClients): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
-    this.#peers.set(id, this.#connect(id, peer.priorityClient.address));
+    this.#peers.set(id, this.#connect(id, peer.clientForControlMessages.address));
   }
 
   /** Closes a peer's connections gracefully: calls in flight still complete or time out. */
-  #disconnect(id: MemberId, { priorityClient, entriesClient, snapshotClient }: PeerClients): void {
+  #disconnect(
+    id: MemberId,
+    { clientForControlMessages, clientForLogEntries, snapshotClient }: PeerClients,
+  ): void {
     this.#peers.delete(id);
-    for (const connection of [priorityClient, entriesClient, snapshotClient]) connection.close();
+    for (const connection of [clientForControlMessages, clientForLogEntries, snapshotClient])
+      connection.close();
   }
 }
 
@@ -310,8 +317,8 @@ function versionsReplyFromStatus(status: ServerStatus, id: MemberId, clusterId: 
   }
   return {
     kind: "versionsReply",
-    cluster: reportedVersion(status.clusterVersion),
-    supported: reportedVersion(status.supportedVersion),
+    cluster: clusterVersionOrDefault(status.clusterVersion),
+    supported: clusterVersionOrDefault(status.supportedVersion),
     appliedIndex: status.lastApplied,
   };
 }

@@ -18,11 +18,11 @@ export interface PeerWithUrls {
 }
 
 /** Where the next connection to a member goes. */
-export interface UrlChoice {
+export interface UrlChosenForDial {
   /** The "host:port" to dial. */
   readonly address: string;
   readonly isTls: boolean;
-  readonly reverseConnection: ByteStream | null;
+  readonly connectionOpenedByPeer: ByteStream | null;
   /** Reports whether the expected member answered at this URL. After a failure, the next URL is chosen. */
   readonly reportDialResult: (hasAnswered: boolean) => void;
 }
@@ -47,9 +47,9 @@ export class PeerUrls {
   readonly advertisedUrls: readonly ServerUrl[];
   readonly #commandLineUrls: readonly ServerUrl[];
   readonly #usesTlsByDefault: boolean;
-  readonly #hasCertificate: boolean;
+  readonly #hasOwnCertificate: boolean;
   /** The state of URL selection, by member id. */
-  readonly #urlSelections = new Map<number, UrlSelection>();
+  readonly #urlSelectionByMemberId = new Map<number, UrlSelection>();
   /**
    * Unused connections that https members have opened to this member, because it cannot dial them
    * (server/mixed-schemes.ts). They are grouped by member id, oldest first.
@@ -66,7 +66,7 @@ export class PeerUrls {
     this.advertisedUrls = own;
     this.#commandLineUrls = initial;
     this.#usesTlsByDefault = isOwnTls;
-    this.#hasCertificate = hasCertificate;
+    this.#hasOwnCertificate = hasCertificate;
   }
 
   /**
@@ -85,12 +85,17 @@ export class PeerUrls {
   }
 
   /** Chooses the URL for a connection to the member with this address. */
-  choose(address: string): UrlChoice {
+  choose(address: string): UrlChosenForDial {
     const found = this.#findUrlSelection(address);
     if (found === null)
-      return { address, isTls: this.usesTls(address), reverseConnection: null, reportDialResult: () => {} };
+      return {
+        address,
+        isTls: this.usesTls(address),
+        connectionOpenedByPeer: null,
+        reportDialResult: () => {},
+      };
     const { id, route } = found;
-    const offer = this.#hasCertificate ? null : this.#takeReverseConnection(id);
+    const offer = this.#hasOwnCertificate ? null : this.#takeReverseConnection(id);
     const url = route.nextUrl;
     let isSettled = false;
     const report = (hasAnswered: boolean): void => {
@@ -102,7 +107,7 @@ export class PeerUrls {
     return {
       address: formatAddress(url),
       isTls: url.isTls,
-      reverseConnection: offer,
+      connectionOpenedByPeer: offer,
       reportDialResult: report,
     };
   }
@@ -111,7 +116,7 @@ export class PeerUrls {
    * Switches to the member's next URL after a plaintext call was rejected as unauthenticated. Dialing cannot detect
    * this case, because a TLS port accepts a plaintext connection and rejects only its calls.
    */
-  skipPlaintextUrl(address: string): void {
+  switchToNextUrlIfPlaintext(address: string): void {
     this.#advanceToNextUrl(address, ({ isTls }) => !isTls);
   }
 
@@ -159,11 +164,11 @@ export class PeerUrls {
     const member = members.find((each) => each.address === address);
     const first = member?.urls[0];
     if (member === undefined || first === undefined) return null;
-    const route = this.#urlSelections.get(member.id) ?? { nextUrl: first, lastWorkingUrl: null };
-    this.#urlSelections.set(member.id, route);
+    const route = this.#urlSelectionByMemberId.get(member.id) ?? { nextUrl: first, lastWorkingUrl: null };
+    this.#urlSelectionByMemberId.set(member.id, route);
     // Also try each http URL with TLS, because earlier releases let a cluster switch to https without updating its
     // URLs. An https URL is never tried without TLS.
-    const encrypted = this.#hasCertificate ? member.urls.map((url) => ({ ...url, isTls: true })) : [];
+    const encrypted = this.#hasOwnCertificate ? member.urls.map((url) => ({ ...url, isTls: true })) : [];
     const current = [...member.urls, ...encrypted];
     const isTaken = (url: ServerUrl): boolean =>
       members.some((other) => other !== member && other.address === formatAddress(url));

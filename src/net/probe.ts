@@ -12,7 +12,7 @@ export type MemberProbeResult =
   | { readonly kind: "silent"; readonly error: RaftKvError };
 
 /** Checks whether server `id` of the cluster runs at `address`. */
-export async function probe(
+export async function probeMember(
   dialer: Dialer,
   address: string,
   id: MemberId,
@@ -43,7 +43,7 @@ export async function probeAll(
   timeoutMs: number,
 ): Promise<readonly (ServerStatus | null)[]> {
   const outcomes = await askAll(members, (member) =>
-    probe(authenticator.dialer, addresses.dialAddress(member), member.id, clusterId, timeoutMs),
+    probeMember(authenticator.dialer, addresses.dialAddress(member), member.id, clusterId, timeoutMs),
   );
   return outcomes.map(({ answer }) => ("status" in answer ? answer.status : null));
 }

@@ -1,10 +1,10 @@
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
-import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
+import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "./dialer.ts";
 import type { CallEnd, ResponseHandler, UnaryCallback } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts";
-import type { Traffic } from "./grpc/http2/stream.ts";
+import type { TrafficCounters } from "./grpc/http2/stream.ts";
 import { NO_METADATA, type Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { sendUnaryRequest } from "./grpc/client/unary-call.ts";
@@ -12,18 +12,18 @@ import { services, type ServiceName } from "./wire/definition.ts";
 import { errorCodeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import { methodPathsWhere } from "./methods.ts";
 import type { Rpc } from "./wire/rpc.ts";
-import type { RpcTypes, ServiceRpcs, Outgoing } from "./wire/wire.ts";
+import type { RpcTypes, ServiceRpcs, MessageToSend } from "./wire/wire.ts";
 
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
-  ServiceRpcs[S][M] extends RpcTypes<infer Request, unknown> ? Outgoing<Request> : never;
+  ServiceRpcs[S][M] extends RpcTypes<infer Request, unknown> ? MessageToSend<Request> : never;
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends RpcTypes<unknown, infer Response extends object> ? Response : never;
 
-const NO_TIMEOUT_HEADER_PATHS = methodPathsWhere(({ hidesTimeout }) => hidesTimeout === true);
+const PATHS_WITHOUT_TIMEOUT_HEADER = methodPathsWhere(({ hidesTimeout }) => hidesTimeout === true);
 const MULTIPLEXED_PATHS = methodPathsWhere(({ isMultiplexed }) => isMultiplexed === true);
 
 /** Returns the descriptor of a method of raft.proto, with the types of its messages. */
-export function nativeRpc<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
+export function nativeRpcDescriptor<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
   service: S,
   method: M,
 ): Rpc<RequestOf<S, M>, ResponseOf<S, M>> {
@@ -44,7 +44,7 @@ export class RpcClient<S extends ServiceName> {
   readonly #service: S;
   /** The underlying client, so that other services can share its connection. */
   readonly grpc: GrpcClient;
-  readonly #traffic: Traffic;
+  readonly #trafficCounters: TrafficCounters;
 
   /**
    * The credentials of `dialer` are attached to every call. `settings.pace` enables pacing of large requests
@@ -53,11 +53,11 @@ export class RpcClient<S extends ServiceName> {
   constructor(
     service: S,
     address: string,
-    dialer: Dialer = PLAIN_DIALER,
-    traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
+    dialer: Dialer = ANONYMOUS_PLAINTEXT_DIALER,
+    traffic: TrafficCounters = { sentBytes: 0, receivedBytes: 0 },
     settings: Pick<GrpcConnectionSettings, "pace"> = {},
   ) {
-    this.#traffic = traffic;
+    this.#trafficCounters = traffic;
     this.address = address;
     this.#service = service;
     this.dialer = dialer;
@@ -103,24 +103,32 @@ export class RpcClient<S extends ServiceName> {
     credentials: Metadata = NO_METADATA,
     began?: ResponseHandler["began"],
   ): void {
-    const { path, frameRequestZeroCopy, responseDeserialize } = defined(
+    const { path, frameRequestZeroCopy, responseDeserialize } = requireDefined(
       services[this.#service][method],
       method,
     );
     const message = frameRequestZeroCopy(request);
-    this.#traffic.sentBytes += message.length;
+    this.#trafficCounters.sentBytes += message.length;
     const answered: UnaryCallback = (answer, end) => {
-      this.#traffic.receivedBytes += answer?.length ?? 0;
-      done(answer === null ? this.#errorOf(end) : this.#decodeResponse(answer, responseDeserialize));
+      this.#trafficCounters.receivedBytes += answer?.length ?? 0;
+      done(
+        answer === null
+          ? this.#toErrorAndMaybeSwitchUrl(end)
+          : this.#decodeResponse(answer, responseDeserialize),
+      );
     };
     const isPlain = credentials === NO_METADATA && began === undefined;
     if (
       isPlain &&
       MULTIPLEXED_PATHS.has(path) &&
-      this.grpc.tryMultiplexedCall(path, message, timeoutMs, answered)
+      this.grpc.tryCallOnSharedStream(path, message, timeoutMs, answered)
     )
       return;
-    const options = { timeoutMs, hidesTimeout: NO_TIMEOUT_HEADER_PATHS.has(path), metadata: credentials };
+    const options = {
+      timeoutMs,
+      hidesTimeout: PATHS_WITHOUT_TIMEOUT_HEADER.has(path),
+      metadata: credentials,
+    };
     sendUnaryRequest(this.grpc, path, message, options, answered, began);
   }
 
@@ -137,9 +145,10 @@ export class RpcClient<S extends ServiceName> {
     }
   }
 
-  #errorOf({ error, isUnprocessed }: CallEnd): RaftKvError {
-    const cause = defined(error, "a call without answer has an error");
-    if (cause.status === STATUS.unauthenticated) this.dialer.urls?.skipPlaintextUrl(this.address);
+  #toErrorAndMaybeSwitchUrl({ error, isUnprocessed }: CallEnd): RaftKvError {
+    const cause = requireDefined(error, "a call without answer has an error");
+    if (cause.status === STATUS.unauthenticated)
+      this.dialer.peerUrls?.switchToNextUrlIfPlaintext(this.address);
     return errorOfStatus(this.address, cause, isUnprocessed);
   }
 }

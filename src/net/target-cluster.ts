@@ -16,7 +16,7 @@ export function hasNoMemberAt({ members }: ClusterMembership, addresses: readonl
  * Keeps the answers of one cluster. If several clusters answered, it chooses the cluster that answered at a majority of
  * the addresses, or returns null if none did. `asked` is the number of addresses that were called.
  */
-export function majorityClusterAnswers<T extends { readonly clusterId: string }>(
+export function keepAnswersOfMajorityCluster<T extends { readonly clusterId: string }>(
   answers: readonly T[],
   asked: number,
 ): readonly T[] | null {
@@ -29,13 +29,13 @@ export function majorityClusterAnswers<T extends { readonly clusterId: string }>
  * Returns the statuses from the one cluster that `addresses` refer to. Returns null if several clusters answered and
  * none is clearly the intended one.
  */
-export function targetClusterStatuses<T extends ClusterMembership>(
+export function keepStatusesOfIntendedCluster<T extends ClusterMembership>(
   statuses: readonly T[],
   addresses: readonly string[],
 ): readonly T[] | null {
   const listing = new Set(statuses.flatMap((each) => (hasNoMemberAt(each, addresses) ? [] : each.clusterId)));
   return (
-    majorityClusterAnswers(statuses, addresses.length) ??
+    keepAnswersOfMajorityCluster(statuses, addresses.length) ??
     (listing.size === 1 ? statuses.filter(({ clusterId }) => listing.has(clusterId)) : null)
   );
 }

@@ -19,7 +19,7 @@ export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" |
  * Loads the TLS settings for dialing. `onFailure` reports TLS errors. Throws RaftKvError "failedPrecondition" for
  * unusable files.
  */
-export function clientTls(
+export function loadClientTls(
   {
     files,
     protocol,
@@ -37,7 +37,7 @@ export function clientTls(
 }
 
 /** Loads the TLS settings for listening. Throws RaftKvError "failedPrecondition" for unusable files. */
-export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
+export function loadServerTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
   const { files, protocol, onReloadFailed, allowsWeak, ...others } = options;
   // Disable session resumption if client certificates are required. A resumed session would keep the certificate of its
   // first handshake, even after it has expired or been renewed.

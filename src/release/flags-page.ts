@@ -36,7 +36,7 @@ export function flagsPage(): string {
     "The member does not start with these flags, unless the value is empty or `--proxy=off`.",
     markdownTable(
       ["Flags", "Instead"],
-      REFUSED_FLAGS.map((row) => [inlineCodeList(flagSpellingsInGroup(row)), row.alternativeAdvice]),
+      REFUSED_FLAGS.map((row) => [inlineCodeList(flagSpellingsInGroup(row)), row.whatToDoInstead]),
     ),
   ];
   return `${sections.join("\n\n")}\n`;
@@ -45,14 +45,14 @@ export function flagsPage(): string {
 function flagTable(flags: readonly (readonly [name: string, flag: Parameters[string]])[]): string {
   const rows = flags.map(([name, { placeholder, help, default: text }]) => [
     inlineCodeList([placeholder === null ? `--${name}` : `--${name} ${placeholder}`]),
-    withoutNotInEtcdPrefix(help).replaceAll("*", "\\*"),
+    stripRaftKvOnlyLabel(help).replaceAll("*", "\\*"),
     text === null ? "" : inlineCodeList([text]),
   ]);
   return markdownTable(["Flag", "Meaning", "Default"], rows);
 }
 
 /** Removes the prefix "Not in etcd:" from a flag's help text. The page lists these flags under their own heading instead. */
-function withoutNotInEtcdPrefix(help: string): string {
+function stripRaftKvOnlyLabel(help: string): string {
   return help.replace(/^Not in etcd: (.)/, (_, first: string) => first.toUpperCase());
 }
 

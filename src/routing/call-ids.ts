@@ -6,8 +6,8 @@
  * 5, and no call below 3 will be resent. The state machine can then forget the results of calls 1 and 2.
  */
 import { SequentialIdMap } from "../base/sequence-map.ts";
-import type { RoutedCall } from "../engine/kv/commands/command.ts";
-import { parseFrontendCall } from "../engine/kv/commands/write-ids.ts";
+import type { RetryIds } from "../engine/kv/commands/command.ts";
+import { parseFrontendRetryIds } from "../engine/kv/commands/write-ids.ts";
 
 /** The metadata key under which a forwarded write carries its retry ids. */
 export const ROUTED_CALL_HEADER = "raftkv-call";
@@ -15,40 +15,40 @@ export const ROUTED_CALL_HEADER = "raftkv-call";
 /** Numbers the writes of one process. */
 export class CallIdAllocator {
   readonly #routerId: number;
-  #lastCallId = 0;
+  #lastCallNumber = 0;
   #oldestPendingCallId = 1;
-  readonly #pendingCallIds = new SequentialIdMap<true>();
+  readonly #pendingCallNumbers = new SequentialIdMap<true>();
 
   /** `routerId` is unique among all processes, past ones included, and never 0. */
   constructor(routerId: number) {
     this.#routerId = routerId;
   }
 
-  next(): RoutedCall {
-    this.#lastCallId += 1;
-    this.#pendingCallIds.set(this.#lastCallId, true);
-    return { routerId: this.#routerId, routerCall: this.#lastCallId, pending: this.#oldestPendingCallId };
+  next(): RetryIds {
+    this.#lastCallNumber += 1;
+    this.#pendingCallNumbers.set(this.#lastCallNumber, true);
+    return { routerId: this.#routerId, routerCall: this.#lastCallNumber, pending: this.#oldestPendingCallId };
   }
 
   /** Records that the call will not be sent again. Ignores calls of other processes. */
-  markFinished({ routerId, routerCall }: RoutedCall): void {
+  markFinished({ routerId, routerCall }: RetryIds): void {
     if (routerId !== this.#routerId) return;
-    this.#pendingCallIds.delete(routerCall);
+    this.#pendingCallNumbers.delete(routerCall);
     while (
-      this.#oldestPendingCallId <= this.#lastCallId &&
-      this.#pendingCallIds.get(this.#oldestPendingCallId) !== true
+      this.#oldestPendingCallId <= this.#lastCallNumber &&
+      this.#pendingCallNumbers.get(this.#oldestPendingCallId) !== true
     )
       this.#oldestPendingCallId += 1;
   }
 }
 
 /** Formats a write's retry ids as the value of the ROUTED_CALL_HEADER metadata. */
-export function formatCallIds({ routerId, routerCall, pending }: RoutedCall): string {
+export function formatCallIds({ routerId, routerCall, pending }: RetryIds): string {
   return `${routerId}/${routerCall}/${pending}`;
 }
 
 /** Reads the value of ROUTED_CALL_HEADER. Throws RaftKvError "invalidArgument". */
-export function parseCallIds(value: string): RoutedCall | null {
+export function parseCallIds(value: string): RetryIds | null {
   const [routerId = 0, routerCall = 0, routerPending = 0] = value.split("/").map(Number);
-  return parseFrontendCall({ routerId, routerCall, routerPending });
+  return parseFrontendRetryIds({ routerId, routerCall, routerPending });
 }

@@ -4,28 +4,24 @@ import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
 import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type {
-  Forward,
+  ForwardRequest,
   ForwardReply,
   LeaderRefusal,
-  LeaderRequest,
+  AskLeaderRequest,
   LeaderReply,
   QuotaBlockedCommand,
 } from "./leader-link.ts";
 import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
 
 /** Handles a leader-only request after leadership has been confirmed. May reject with GrpcError. */
-export type LeaderRequestHandler = (
-  body: Buffer,
-  timeoutMs: number,
-  author: string,
-) => Promise<Buffer> | Buffer;
+export type AskLeaderHandler = (body: Buffer, timeoutMs: number, author: string) => Promise<Buffer> | Buffer;
 
 /** Hooks for leader-only requests that must not wait while a large entry is applied. */
-export interface UrgentRequestHooks {
+export interface HooksBeforeWaitingForApply {
   /** Called as soon as the request reaches the leader, before leadership and permissions are checked. */
   onRequestArrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
-  mustWaitForApply(body: Buffer): boolean;
+  dependsOnUnappliedEntries(body: Buffer): boolean;
 }
 
 /** Releases the quota that `ProposalQuotaGate.admit` reserved for a command. Call it when the command is no longer in flight. */
@@ -33,18 +29,18 @@ export type ReleaseQuota = () => void;
 
 /** Checks commands against quotas before they are proposed (api/limits/quota-gate.ts). */
 export interface ProposalQuotaGate {
-  /** Whether quotas are being enforced. If not, every command passes, and `admit` must not be called. */
-  readonly isActive: boolean;
+  /** Whether quotas are being enforced. If not, every command passes, and `reserveQuotaOrRefuse` must not be called. */
+  readonly hasAnyQuota: boolean;
   /**
    * Returns a callback that releases the reserved quota if the command may be proposed. Otherwise returns the error
-   * message for the client, or `RETRY_LATER` if the gate cannot decide yet.
+   * message for the client, or `QUOTA_UNDECIDED_RETRY_LATER` if the gate cannot decide yet.
    */
-  admit(command: Buffer): ReleaseQuota | string;
+  reserveQuotaOrRefuse(command: Buffer): ReleaseQuota | string;
 }
 
 const EMPTY_RESPONSE = Buffer.alloc(0);
 
-const LEADER_REFUSAL_BY_KIND: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
+const LEADER_REFUSAL_BY_PROPOSAL_REFUSAL: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
   notLeader: "notLeader",
   transferring: "notLeader",
   stopping: "notLeader",
@@ -56,8 +52,8 @@ const LEADER_REFUSAL_BY_KIND: Readonly<Record<ProposalRefusal["kind"], LeaderRef
 export class ForwardHandler {
   quotaGate: ProposalQuotaGate | null = null;
   readonly #node: Node;
-  readonly #handlersByTopic = new Map<string, LeaderRequestHandler>();
-  readonly #urgentHooksByTopic = new Map<string, UrgentRequestHooks>();
+  readonly #handlersByTopic = new Map<string, AskLeaderHandler>();
+  readonly #beforeApplyHooksByTopic = new Map<string, HooksBeforeWaitingForApply>();
 
   constructor(node: Node) {
     this.#node = node;
@@ -65,21 +61,24 @@ export class ForwardHandler {
 
   registerHandler(
     topic: string,
-    answerer: LeaderRequestHandler,
-    urgency: UrgentRequestHooks | null = null,
+    answerer: AskLeaderHandler,
+    urgency: HooksBeforeWaitingForApply | null = null,
   ): void {
     this.#handlersByTopic.set(topic, answerer);
-    if (urgency !== null) this.#urgentHooksByTopic.set(topic, urgency);
+    if (urgency !== null) this.#beforeApplyHooksByTopic.set(topic, urgency);
   }
 
   /**
    * Proposes the commands that a follower has forwarded. Throws RaftKvError "invalidArgument" if a command is
    * malformed, because applying it would crash every member.
    */
-  proposeForwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
+  proposeForwarded(
+    { commands, checkedIndex, from }: ForwardRequest,
+    reply: (reply: ForwardReply) => void,
+  ): void {
     const proposals = commands.map(forwardedProposal);
     const last = this.propose(proposals, checkedIndex, reply);
-    if (last !== null && from !== undefined) this.#node.markAwaitedByFollower(from, last.index);
+    if (last !== null && from !== undefined) this.#node.markEntryAwaitedByFollower(from, last.index);
   }
 
   /**
@@ -97,7 +96,7 @@ export class ForwardHandler {
     let last: LogPosition | null = null;
     let isCommitted = true;
     let withheld: QuotaBlockedCommand[] | undefined;
-    const gate = this.quotaGate?.isActive === true ? this.quotaGate : null;
+    const gate = this.quotaGate?.hasAnyQuota === true ? this.quotaGate : null;
     const finish = (): void =>
       reply({
         accepted,
@@ -112,7 +111,7 @@ export class ForwardHandler {
       if (settled === accepted) finish();
     };
     for (const { bytes, changesAuth } of refusal === null ? proposals : []) {
-      const ticket = gate?.admit(bytes);
+      const ticket = gate?.reserveQuotaOrRefuse(bytes);
       if (typeof ticket === "string") {
         (withheld ??= []).push({ at: accepted, error: ticket });
         accepted += 1;
@@ -131,7 +130,7 @@ export class ForwardHandler {
       );
       if (outcome.kind !== "accepted") {
         ticket?.();
-        refusal = LEADER_REFUSAL_BY_KIND[outcome.kind];
+        refusal = LEADER_REFUSAL_BY_PROPOSAL_REFUSAL[outcome.kind];
         break;
       }
       accepted += 1;
@@ -141,22 +140,22 @@ export class ForwardHandler {
     return last;
   }
 
-  async handleLeaderRequest({
+  async handleAskLeader({
     topic,
     body,
     checkedIndex,
     timeoutMs,
     asker,
     author = "",
-  }: LeaderRequest): Promise<LeaderReply> {
+  }: AskLeaderRequest): Promise<LeaderReply> {
     const node = this.#node;
-    const urgency = this.#urgentHooksByTopic.get(topic);
+    const urgency = this.#beforeApplyHooksByTopic.get(topic);
     let leads = node.status().role === "leader";
     if (leads) {
       urgency?.onRequestArrived(body);
       const { majorityAcknowledged, waitUntilApplied } = node.confirmLeadership(asker);
       leads = await majorityAcknowledged;
-      if (leads && (urgency?.mustWaitForApply(body) ?? true)) leads = await waitUntilApplied();
+      if (leads && (urgency?.dependsOnUnappliedEntries(body) ?? true)) leads = await waitUntilApplied();
     }
     const refusal = leads ? this.#checkLeadershipAndAuthIndex(checkedIndex) : "notLeader";
     const answer = refusal === null ? await this.#runHandler(topic, body, timeoutMs, author) : EMPTY_RESPONSE;

@@ -7,13 +7,13 @@ import type { Dialer } from "../net/dialer.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { LinkObserver } from "../net/peer-transport.ts";
 import { RpcClient } from "../net/rpc-client.ts";
-import type { AskLeaderArgs, ListWriter, WireLeaderReply } from "../net/wire/wire.ts";
+import type { AskLeaderArgs, RepeatedFieldWriter, WireLeaderReply } from "../net/wire/wire.ts";
 import type {
-  Forward,
+  ForwardRequest,
   ForwardReply,
   LeaderLink,
   LeaderRefusal,
-  LeaderRequest,
+  AskLeaderRequest,
   LeaderReply,
   NoReplyCause,
 } from "./leader-link.ts";
@@ -24,7 +24,7 @@ import type {
  */
 const FORWARD_TIMEOUT_MS = 5000;
 
-const KNOWN_LEADER_REFUSALS: readonly LeaderRefusal[] = [
+const RECOGNIZED_REFUSAL_REASONS: readonly LeaderRefusal[] = [
   "notLeader",
   "behind",
   "overloaded",
@@ -37,8 +37,8 @@ type Client = RpcClient<"KeyValueStore">;
 /** Two connections to the leader, so that a lease renewal does not wait behind a large write. */
 interface LeaderConnections {
   readonly leaderId: MemberId;
-  readonly writeClient: Client;
-  readonly leaderRequestClient: Client;
+  readonly clientForWrites: Client;
+  readonly clientForAskLeader: Client;
 }
 
 /** Returns a random nonzero id that distinguishes this process's retry ids from those of other processes. */
@@ -64,29 +64,29 @@ export class GrpcLeaderLink implements LeaderLink {
     this.#addressOf = addressOf;
     this.#connect = (address, id) => ({
       leaderId: id,
-      writeClient: new RpcClient(
+      clientForWrites: new RpcClient(
         "KeyValueStore",
         address,
-        dialer.expectingMember({ clusterId, id }),
+        dialer.withExpectedMember({ clusterId, id }),
         observer?.trafficOf(id),
         {
           pace: { onSlowLink: (bytesPerSecond) => observer?.onSlowLink(id, bytesPerSecond) },
         },
       ),
-      leaderRequestClient: new RpcClient(
+      clientForAskLeader: new RpcClient(
         "KeyValueStore",
         address,
-        dialer.expectingMember({ clusterId, id }),
+        dialer.withExpectedMember({ clusterId, id }),
         observer?.trafficOf(id),
       ),
     });
   }
 
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
-    const client = this.#getOrConnect(to)?.writeClient;
+  forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void {
+    const client = this.#getOrConnect(to)?.clientForWrites;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { checkedIndex, from } = request;
-    const commands: ListWriter = (out, number) => {
+    const commands: RepeatedFieldWriter = (out, number) => {
       for (let at = request.commands.length - 1; at >= 0; at--)
         out.writeField(number, request.commands[at] as Buffer);
     };
@@ -102,8 +102,12 @@ export class GrpcLeaderLink implements LeaderLink {
     );
   }
 
-  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
-    const client = this.#getOrConnect(to)?.leaderRequestClient;
+  askLeader(
+    to: MemberId,
+    request: AskLeaderRequest,
+    settle: (reply: LeaderReply | NoReplyCause) => void,
+  ): void {
+    const client = this.#getOrConnect(to)?.clientForAskLeader;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
@@ -127,14 +131,14 @@ export class GrpcLeaderLink implements LeaderLink {
 
   /** Closes the connections gracefully: calls in flight still complete. */
   close(): void {
-    this.#clients?.writeClient.close();
-    this.#clients?.leaderRequestClient.close();
+    this.#clients?.clientForWrites.close();
+    this.#clients?.clientForAskLeader.close();
     this.#clients = null;
   }
 
   #getOrConnect(id: MemberId): LeaderConnections | null {
     const address = this.#addressOf(id);
-    if (id !== this.#clients?.leaderId || address !== this.#clients.writeClient.address) this.close();
+    if (id !== this.#clients?.leaderId || address !== this.#clients.clientForWrites.address) this.close();
     if (address !== null) this.#clients ??= this.#connect(address, id);
     return this.#clients;
   }
@@ -143,13 +147,14 @@ export class GrpcLeaderLink implements LeaderLink {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // Reconnect after a denial, in order to authenticate again. The leader rejects a connection's credential if it was
     // created before the leader started.
-    const isCurrent = client === this.#clients?.writeClient || client === this.#clients?.leaderRequestClient;
+    const isCurrent =
+      client === this.#clients?.clientForWrites || client === this.#clients?.clientForAskLeader;
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
 }
 
-export function leaderRequestFromWire(args: AskLeaderArgs): LeaderRequest {
+export function askLeaderRequestFromWire(args: AskLeaderArgs): AskLeaderRequest {
   const { topic, body, checkedIndex, timeoutMs, author, askerId: id, askerTerm: term } = args;
   return { topic, body, checkedIndex, timeoutMs, author, asker: term === 0 ? undefined : { id, term } };
 }
@@ -178,7 +183,7 @@ function leaderReplyFromWire(reply: WireLeaderReply): ForwardReply & LeaderReply
   const refusal =
     reply.refusal === ""
       ? null
-      : (KNOWN_LEADER_REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
+      : (RECOGNIZED_REFUSAL_REASONS.find((each) => each === reply.refusal) ?? "overloaded");
   const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error, [], reply.reason);
   const withheld = reply.withheld.length > 0 ? reply.withheld : undefined;
   return { accepted, withheld, refusal, rightsIndex, committedPosition: committed, answer };

@@ -7,13 +7,13 @@ import type { ReadRequester } from "../engine/raft/reads.ts";
 import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
-interface AuthorizedMessage {
+interface MessageAuthorizedBySender {
   /** The sender's applied index at the time when it checked its clients' permissions. */
   readonly checkedIndex: LogIndex;
 }
 
 /** Asks the leader to append commands to its log. */
-export interface Forward extends AuthorizedMessage {
+export interface ForwardRequest extends MessageAuthorizedBySender {
   /** One or more encoded commands, each with its retry ids. */
   readonly commands: readonly Buffer[];
   /** The forwarding member, so that the leader replicates these entries to it without delay. */
@@ -44,13 +44,13 @@ interface LeaderReplyBase {
 }
 
 /** The error value which means that the quota check cannot decide yet, so the command should be retried. */
-export const RETRY_LATER = "";
+export const QUOTA_UNDECIDED_RETRY_LATER = "";
 
 /** A command that the leader did not append because of a quota. Quotas exist from cluster version 3 on. */
 export interface QuotaBlockedCommand {
   /** The command's index in the forwarded batch. */
   readonly at: number;
-  /** The error for the client, or `RETRY_LATER` if the command should be retried. */
+  /** The error for the client, or `QUOTA_UNDECIDED_RETRY_LATER` if the command should be retried. */
   readonly error: string;
 }
 
@@ -68,7 +68,7 @@ export interface ForwardReply extends LeaderReplyBase {
 }
 
 /** A request that only the leader can serve and that is not a log command, such as a lease renewal. */
-export interface LeaderRequest extends AuthorizedMessage {
+export interface AskLeaderRequest extends MessageAuthorizedBySender {
   /** Selects the handler that was registered with `ForwardHandler.registerHandler`. */
   readonly topic: string;
   readonly body: Buffer;
@@ -101,7 +101,11 @@ export type NoReplyCause =
  * request, because callers take a refusal or "unseen" as proof that no attempt had any effect.
  */
 export interface LeaderLink {
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void;
-  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void;
+  forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void;
+  askLeader(
+    to: MemberId,
+    request: AskLeaderRequest,
+    settle: (reply: LeaderReply | NoReplyCause) => void,
+  ): void;
   close(): void;
 }

@@ -3,7 +3,7 @@ import { pause } from "../base/clock.ts";
 import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
-import type { LeaderRequest, LeaderReply, NoReplyCause } from "./leader-link.ts";
+import type { AskLeaderRequest, LeaderReply, NoReplyCause } from "./leader-link.ts";
 import type { WriteCaller } from "./pending-writes.ts";
 import { ROUTING_RETRY_DELAY_MS, type RoutingDependencies } from "./write-routing.ts";
 
@@ -13,7 +13,7 @@ import { ROUTING_RETRY_DELAY_MS, type RoutingDependencies } from "./write-routin
  */
 const LOCAL_APPLY_TIMEOUT_MS = 250;
 
-export interface LeaderRequestCaller extends Omit<WriteCaller, "needsLeadership"> {
+export interface AskLeaderOptions extends Omit<WriteCaller, "needsLeadership"> {
   /**
    * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
    * the first attempt succeeded.
@@ -22,26 +22,26 @@ export interface LeaderRequestCaller extends Omit<WriteCaller, "needsLeadership"
 }
 
 /** The leader's response or error, or a local failure. After "timedOut", a change may still have taken effect. */
-export type LeaderRequestOutcome = Buffer | GrpcError | "denied" | "timedOut";
+export type AskLeaderOutcome = Buffer | GrpcError | "denied" | "timedOut";
 
-export class LeaderRequestRouting {
+export class AskLeaderRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
-  /** Callbacks that abort the attempts waiting for the leader of `#term`. */
-  readonly #attemptAbortCallbacks = new Set<(reply: NoReplyCause) => void>();
-  #term: Term = 0;
+  /** Callbacks that abort the attempts waiting for the leader of `#lastSeenTerm`. */
+  readonly #callbacksToAbortAttempts = new Set<(reply: NoReplyCause) => void>();
+  #lastSeenTerm: Term = 0;
 
   constructor(parts: RoutingDependencies, forwardHandler: ForwardHandler) {
     this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
-    parts.node.observe({
+    parts.node.addObserver({
       afterTurn: () => {
-        if (this.#attemptAbortCallbacks.size > 0) this.#abortOnNewTerm();
+        if (this.#callbacksToAbortAttempts.size > 0) this.#abortAttemptsIfTermChanged();
       },
     });
   }
 
-  async ask(topic: string, body: Buffer, asker: LeaderRequestCaller): Promise<LeaderRequestOutcome> {
+  async askLeader(topic: string, body: Buffer, asker: AskLeaderOptions): Promise<AskLeaderOutcome> {
     const { node, clock } = this.#dependencies;
     for (; clock.nowMs() < asker.deadlineMs; await pause(clock, ROUTING_RETRY_DELAY_MS)) {
       const { id, leaderId, currentTerm: term } = node.status();
@@ -50,7 +50,7 @@ export class LeaderRequestRouting {
       const timeoutMs = Math.ceil(asker.deadlineMs - clock.nowMs());
       const leaderRequest = { topic, body, checkedIndex: node.appliedIndex, timeoutMs, author: asker.author };
       const reply = await (leaderId === id
-        ? this.#forwardHandler.handleLeaderRequest(leaderRequest)
+        ? this.#forwardHandler.handleAskLeader(leaderRequest)
         : this.#send(leaderId, { ...leaderRequest, asker: { id, term } }, asker));
       const outcome = await this.#handleReply(reply, asker);
       if (typeof outcome !== "string") return outcome;
@@ -61,25 +61,25 @@ export class LeaderRequestRouting {
 
   #send(
     leaderId: MemberId,
-    leaderRequest: LeaderRequest,
-    { changesState }: LeaderRequestCaller,
+    leaderRequest: AskLeaderRequest,
+    { changesState }: AskLeaderOptions,
   ): Promise<LeaderReply | NoReplyCause> {
-    this.#abortOnNewTerm();
+    this.#abortAttemptsIfTermChanged();
     return new Promise((resolve) => {
       const settle = (reply: LeaderReply | NoReplyCause): void => {
-        this.#attemptAbortCallbacks.delete(settle);
+        this.#callbacksToAbortAttempts.delete(settle);
         resolve(reply);
       };
       // Keep waiting for a state-changing request even if the term changes. The request, such as MoveLeader, may cause
       // the new term, and only the former leader knows its outcome.
-      if (!changesState) this.#attemptAbortCallbacks.add(settle);
-      this.#dependencies.link.ask(leaderId, leaderRequest, settle);
+      if (!changesState) this.#callbacksToAbortAttempts.add(settle);
+      this.#dependencies.link.askLeader(leaderId, leaderRequest, settle);
     });
   }
 
   async #handleReply(
     reply: LeaderReply | NoReplyCause,
-    { changesState }: LeaderRequestCaller,
+    { changesState }: AskLeaderOptions,
   ): Promise<Buffer | GrpcError | NoReplyCause> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#dependencies;
@@ -93,9 +93,9 @@ export class LeaderRequestRouting {
     return answer;
   }
 
-  #abortOnNewTerm(): void {
+  #abortAttemptsIfTermChanged(): void {
     const { currentTerm } = this.#dependencies.node.status();
-    if (currentTerm !== this.#term) for (const end of this.#attemptAbortCallbacks) end("lost");
-    this.#term = currentTerm;
+    if (currentTerm !== this.#lastSeenTerm) for (const end of this.#callbacksToAbortAttempts) end("lost");
+    this.#lastSeenTerm = currentTerm;
   }
 }

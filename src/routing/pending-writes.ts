@@ -1,6 +1,6 @@
-import type { CallSource } from "../auth/rights.ts";
+import type { RemoteOrInternalCall } from "../auth/rights.ts";
 import { CallMap } from "../engine/kv/retries/call-map.ts";
-import type { RoutedCall } from "../engine/kv/commands/command.ts";
+import type { RetryIds } from "../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../engine/kv/state-machine.ts";
 import type { LeaderRefusal } from "./leader-link.ts";
 import type { Proposal, UnsupportedCommand } from "../engine/kv/commands/proposal.ts";
@@ -31,13 +31,13 @@ export interface WriteCaller {
   /** Returns whether the caller has the required permissions in this member's applied state. Called before each attempt. */
   hasPermission(): boolean;
   /** The client's call. Absent for the member's internal writes. */
-  readonly caller?: CallSource;
+  readonly caller?: RemoteOrInternalCall;
   /** If true, the write is never forwarded, and fails as soon as this member is not the leader. */
   readonly needsLeadership?: boolean;
 }
 
 export interface PendingWrite extends Proposal {
-  readonly retryIds: RoutedCall;
+  readonly retryIds: RetryIds;
   readonly writer: WriteCaller;
   readonly settle: (outcome: WriteOutcome) => void;
   /** The number of attempts that may have taken effect: those sent and not refused. */
@@ -53,9 +53,9 @@ export class PendingWrites {
   readonly #latestByRetryId = new CallMap<PendingWrite>();
   #count = 0;
   #bytes = 0;
-  readonly #onFinished: (ids: RoutedCall) => void;
+  readonly #onFinished: (ids: RetryIds) => void;
 
-  constructor(onFinished: (ids: RoutedCall) => void) {
+  constructor(onFinished: (ids: RetryIds) => void) {
     this.#onFinished = onFinished;
   }
 
@@ -76,7 +76,7 @@ export class PendingWrites {
   }
 
   /** Answers the callers of a command that this member has applied. */
-  resolveApplied({ routerId, routerCall }: RoutedCall, result: ApplyResult): void {
+  resolveApplied({ routerId, routerCall }: RetryIds, result: ApplyResult): void {
     if (this.#count === 0) return;
     let write = this.#latestByRetryId.get(routerId, routerCall) ?? null;
     for (; write !== null; write = write.earlierDuplicate) this.#finish(write, { kind: "done", result });

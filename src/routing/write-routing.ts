@@ -15,7 +15,7 @@
  * A write is resent when its message is lost or refused, when the term changes, and when a snapshot has replaced its
  * entry. The state machine deduplicates it (rule C1). A leader takes the same steps, without messages.
  */
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
@@ -24,11 +24,11 @@ import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
 import { AppendPacer } from "../engine/node/pipeline.ts";
 import type { LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
-import { HIGH_BANDWIDTH_BATCH_FACTOR } from "../engine/raft/options.ts";
+import { FAST_LINK_BATCH_SIZE_MULTIPLIER } from "../engine/raft/options.ts";
 import { CallIdAllocator } from "./call-ids.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
 import {
-  RETRY_LATER,
+  QUOTA_UNDECIDED_RETRY_LATER,
   type ForwardReply,
   type LeaderLink,
   type NoReplyCause,
@@ -54,7 +54,7 @@ const MIN_WRITES_PER_PIPELINED_BATCH = 6;
  * A member refuses new writes once its pending writes exceed this many times `maxPendingBytes`, the size of the
  * leader's proposal queue.
  */
-const PENDING_BYTES_LIMIT_FACTOR = 8;
+const MAX_MULTIPLE_OF_LEADER_QUEUE_BYTES = 8;
 
 export interface RoutingDependencies {
   readonly node: Node;
@@ -71,11 +71,11 @@ export class WriteRouting {
   readonly #dependencies: RoutingDependencies;
   readonly #forwardHandler: ForwardHandler;
   readonly #callIdAllocator: CallIdAllocator;
-  readonly #pipeline: AppendPacer;
+  readonly #batchPacer: AppendPacer;
   readonly #pendingWrites = new PendingWrites((ids) => this.#callIdAllocator.markFinished(ids));
   /** Writes to be sent, oldest first. */
   #sendQueue: PendingWrite[] = [];
-  /** Batches that the leader of `#term` has not replied to. */
+  /** Batches that the leader of `#lastSeenTerm` has not replied to. */
   #inFlightBatches: Batch[] = [];
   /** Batches that are committed, and not applied here yet. */
   #batchesAwaitingApply: (readonly [index: LogIndex, batch: Batch])[] = [];
@@ -84,9 +84,9 @@ export class WriteRouting {
    * other writes.
    */
   readonly #writesAwaitingQuotaRetry: PendingWrite[] = [];
-  #term: Term = 0;
+  #lastSeenTerm: Term = 0;
   /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
-  #awaitedAuthChangeIndex: LogIndex = 0;
+  #authIndexToApplyBeforeSending: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
   #nextWriteExpiryAtMs = Infinity;
   #isPausedUntilRetry = false;
@@ -97,8 +97,8 @@ export class WriteRouting {
     this.#dependencies = parts;
     this.#forwardHandler = forwardHandler;
     this.#callIdAllocator = new CallIdAllocator(parts.routerId);
-    this.#pipeline = new AppendPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
-    parts.node.observe({
+    this.#batchPacer = new AppendPacer(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
+    parts.node.addObserver({
       beforeTurn: () => this.#sendQueuedWrites(),
       applied: (ids, result) => this.#pendingWrites.resolveApplied(ids, result),
       afterTurn: () => this.#afterTurn(),
@@ -113,7 +113,7 @@ export class WriteRouting {
     const { count, bytes: waitingBytes } = this.#pendingWrites;
     if (
       count >= limits.maxPendingProposals ||
-      waitingBytes > PENDING_BYTES_LIMIT_FACTOR * limits.maxPendingBytes
+      waitingBytes > MAX_MULTIPLE_OF_LEADER_QUEUE_BYTES * limits.maxPendingBytes
     ) {
       return Promise.resolve({ kind: "overloaded" });
     }
@@ -127,7 +127,7 @@ export class WriteRouting {
     const { promise, resolve: settle } = Promise.withResolvers<WriteOutcome>();
     const write = {
       bytes,
-      changesAuth: changesAuth,
+      changesAuth,
       retryIds: ids,
       writer,
       settle,
@@ -148,7 +148,7 @@ export class WriteRouting {
     if (this.#pendingWrites.count === 0) return;
     const { node } = this.#dependencies;
     const { id, currentTerm, leaderId, diskFull } = node.status();
-    if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
+    if (currentTerm !== this.#lastSeenTerm) this.#enterTerm(currentTerm);
     // With a full disk, this member could not store and apply the entry, so it could never respond.
     if (diskFull)
       for (const write of this.#sendQueue.splice(0))
@@ -157,9 +157,9 @@ export class WriteRouting {
     while (
       this.#sendQueue.length > 0 &&
       !this.#isPausedUntilRetry &&
-      node.appliedIndex >= this.#awaitedAuthChangeIndex
+      node.appliedIndex >= this.#authIndexToApplyBeforeSending
     ) {
-      if (leaderId !== id && !this.#canSendAnotherBatch && !this.#pipeline.canPipelineNow()) return;
+      if (leaderId !== id && !this.#canSendAnotherBatch && !this.#batchPacer.canPipelineNow()) return;
       const batch = this.#takeBatch();
       if (batch.length === 0) continue;
       this.#inFlightBatches.push(batch);
@@ -172,7 +172,9 @@ export class WriteRouting {
   #forward(from: MemberId, leaderId: MemberId, batch: Batch): void {
     const { node, link } = this.#dependencies;
     const commands = batch.map(({ bytes }) => bytes);
-    const ended = this.#pipeline.recordSend(commands.reduce((sum, { length }) => sum + length, 0));
+    const ended = this.#batchPacer.startTrackingMessage(
+      commands.reduce((sum, { length }) => sum + length, 0),
+    );
     link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
       ended(typeof reply !== "string");
       this.#handleReply(batch, reply);
@@ -190,14 +192,16 @@ export class WriteRouting {
   }
 
   get #maxBatchBytes(): number {
-    return this.#pipeline.hasHighBandwidth ? HIGH_BANDWIDTH_BATCH_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
+    return this.#batchPacer.hasHighBandwidth
+      ? FAST_LINK_BATCH_SIZE_MULTIPLIER * MAX_BATCH_BYTES
+      : MAX_BATCH_BYTES;
   }
 
   /** Requeues all in-flight writes for the new term, without waiting for the former leader, which may be frozen. */
   #enterTerm(term: Term): void {
-    this.#term = term;
+    this.#lastSeenTerm = term;
     this.#isPausedUntilRetry = false;
-    this.#awaitedAuthChangeIndex = 0;
+    this.#authIndexToApplyBeforeSending = 0;
     this.#requeue(this.#inFlightBatches.splice(0).flat());
   }
 
@@ -210,7 +214,7 @@ export class WriteRouting {
     for (const write of this.#sendQueue) {
       if (batch.length === MAX_BATCH_WRITES || bytes >= maxBytes) break;
       taken += 1;
-      if (write.isSettled || this.#expireIfLate(write, nowMs)) continue;
+      if (write.isSettled || this.#failIfTimedOutOrDeposed(write, nowMs)) continue;
       if (write.writer.hasPermission()) {
         write.possiblyAppliedAttempts += 1;
         bytes += write.bytes.length;
@@ -230,7 +234,7 @@ export class WriteRouting {
     const withheld = typeof reply === "string" ? undefined : reply.withheld;
     if (withheld !== undefined)
       for (const { at } of withheld)
-        defined(batch[at], "a withheld write was sent").possiblyAppliedAttempts -= 1;
+        requireDefined(batch[at], "a withheld write was sent").possiblyAppliedAttempts -= 1;
     if (!remove(this.#inFlightBatches, batch)) return;
     const { node } = this.#dependencies;
     if (typeof reply === "string") {
@@ -239,7 +243,7 @@ export class WriteRouting {
     } else {
       const { refusal, committedPosition } = reply;
       for (const write of refused) write.lastRefusal = refusal;
-      if (refusal === "behind") this.#awaitedAuthChangeIndex = reply.rightsIndex;
+      if (refusal === "behind") this.#authIndexToApplyBeforeSending = reply.rightsIndex;
       else if (refusal !== null) this.#isPausedUntilRetry = true;
       if (refusal === "diskFull") {
         // The leader stopped at the first command that it refused, and did not examine the later ones. Fail that
@@ -265,7 +269,7 @@ export class WriteRouting {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
       const error = errors.get(at);
-      if (error === RETRY_LATER) this.#writesAwaitingQuotaRetry.push(write);
+      if (error === QUOTA_UNDECIDED_RETRY_LATER) this.#writesAwaitingQuotaRetry.push(write);
       else if (error !== undefined) this.#pendingWrites.failWrite(write, { kind: "overQuota", error });
     }
     return batch.filter((_, at) => !errors.has(at));
@@ -282,8 +286,8 @@ export class WriteRouting {
       this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([index]) => index > appliedIndex);
       if (this.#sendQueue.length > 0) node.wake();
     }
-    if (this.#awaitedAuthChangeIndex > 0 && appliedIndex >= this.#awaitedAuthChangeIndex) {
-      this.#awaitedAuthChangeIndex = 0;
+    if (this.#authIndexToApplyBeforeSending > 0 && appliedIndex >= this.#authIndexToApplyBeforeSending) {
+      this.#authIndexToApplyBeforeSending = 0;
       node.wake();
     }
   }
@@ -308,7 +312,7 @@ export class WriteRouting {
     if (nowMs >= this.#nextWriteExpiryAtMs) {
       this.#nextWriteExpiryAtMs = Infinity;
       for (const write of this.#pendingWrites.all())
-        if (!this.#expireIfLate(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
+        if (!this.#failIfTimedOutOrDeposed(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
     }
     this.#sendQueue = this.#sendQueue.filter(({ isSettled }) => !isSettled);
     // Drop batches whose writes have all ended, or a member that cannot apply entries would accumulate them without
@@ -325,7 +329,7 @@ export class WriteRouting {
       needsLeadership === true ? -Infinity : Math.min(this.#nextWriteExpiryAtMs, deadlineMs);
   }
 
-  #expireIfLate(write: PendingWrite, nowMs: number): boolean {
+  #failIfTimedOutOrDeposed(write: PendingWrite, nowMs: number): boolean {
     const { deadlineMs, needsLeadership } = write.writer;
     const isDeposed = needsLeadership === true && this.#dependencies.node.status().role !== "leader";
     if (nowMs < deadlineMs && !isDeposed) return false;

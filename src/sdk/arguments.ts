@@ -10,7 +10,7 @@ export interface Range {
 }
 
 /** Converts a string or bytes to a new Buffer. Bytes are copied, because the caller may modify them before a write is retried. */
-export function bytesArgument(given: Bytes, what: string): Buffer {
+export function parseBytesArgument(given: Bytes, what: string): Buffer {
   if (given instanceof Uint8Array) return Buffer.from(given);
   if (typeof given !== "string")
     throw invalidArgument(`${what} must be a string or bytes, not ${typeof given}`);
@@ -19,19 +19,19 @@ export function bytesArgument(given: Bytes, what: string): Buffer {
   return Buffer.from(given);
 }
 
-export function keyArgument(key: Bytes): Buffer {
-  const bytes = bytesArgument(key, "a key");
+export function parseKeyArgument(key: Bytes): Buffer {
+  const bytes = parseBytesArgument(key, "a key");
   if (bytes.length === 0) throw invalidArgument("a key must not be empty");
   return bytes;
 }
 
-export function rangeArgument(keys: Bytes | Keys): Range {
+export function parseRangeArgument(keys: Bytes | Keys): Range {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
-    return { key: keyArgument(keys) };
+    return { key: parseKeyArgument(keys) };
   if ((keys.key === undefined) === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
-  if (keys.key !== undefined) return { key: keyArgument(keys.key) };
-  const prefix = bytesArgument(keys.prefix, "a prefix");
+  if (keys.key !== undefined) return { key: parseKeyArgument(keys.key) };
+  const prefix = parseBytesArgument(keys.prefix, "a prefix");
   const last = prefix.findLastIndex((byte) => byte < 0xff);
   const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
   return { key: prefix.length === 0 ? ZERO_BYTE : prefix, range_end: end };
@@ -42,13 +42,13 @@ export function keyAfter(key: Uint8Array): Buffer {
 }
 
 /** Validates an optional integer argument. Returns 0 for undefined. */
-export function integerArgument(given: number | undefined, name: string, least: number = 1): number {
+export function parseIntegerArgument(given: number | undefined, name: string, least: number = 1): number {
   if (given === undefined || (Number.isSafeInteger(given) && given >= least)) return given ?? 0;
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
 }
 
 /** Throws unless the argument is undefined or has this type. */
-export function requireType(given: unknown, type: "boolean" | "function", name: string): void {
+export function requireTypeIfDefined(given: unknown, type: "boolean" | "function", name: string): void {
   if (given !== undefined && typeof given !== type)
     throw invalidArgument(`${name} must be a ${type}, not ${typeof given}`);
 }
@@ -65,13 +65,13 @@ export function builtInTypeOf(given: unknown): string {
 }
 
 /** Throws if the object has a property outside `names`, so that a misspelt `ttl` or `guard` is not silently ignored. */
-export function requireKnownFields(given: object, ...names: readonly string[]): void {
+export function rejectUnknownFields(given: object, ...names: readonly string[]): void {
   if (builtInTypeOf(given) !== "Object")
     throw invalidArgument(`expected an object with ${names.join(", ")}, not ${builtInTypeOf(given)}`);
   const unknown = Object.keys(given).find((name) => !names.includes(name));
   if (unknown !== undefined) throw invalidArgument(`${unknown} is unknown here: use ${names.join(", ")}`);
 }
 
-export function requireKnownOptions(options: object, ...names: readonly string[]): void {
-  requireKnownFields(options, ...names, "timeoutMs", "signal");
+export function rejectUnknownOptions(options: object, ...names: readonly string[]): void {
+  rejectUnknownFields(options, ...names, "timeoutMs", "signal");
 }

@@ -4,7 +4,7 @@ import {
   linkedAbortController,
   onAbort,
   sleep,
-  withinBudget,
+  raceAgainstDeadline,
   type TimeBudget,
 } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
@@ -26,7 +26,7 @@ interface RunningLockCallback {
   /** The lease of the callback's lock, and the leases that the callback has created. */
   readonly leases: WeakSet<HeldLease>;
   /** Aborted when `close` no longer needs to wait for the callback. */
-  readonly unblockCloseController: AbortController;
+  readonly abortedWhenCloseMayProceed: AbortController;
 }
 
 export class ClientResources {
@@ -34,8 +34,8 @@ export class ClientResources {
   readonly #closeController = new AbortController();
   readonly #keptAliveLeases = new Set<HeldLease>();
   /** Leases that are no longer renewed, but may not have expired yet. */
-  readonly #leasesLeftToExpire = new Set<HeldLease>();
-  readonly #manuallyHeldLocksByLease = new WeakMap<HeldLease, HeldLock>();
+  readonly #leasesNoLongerRenewed = new Set<HeldLease>();
+  readonly #locksWithoutCallbackByLease = new WeakMap<HeldLease, HeldLock>();
   readonly #runningLockCallbacks = new Set<RunningLockCallback>();
   /** The `withLock` callbacks that enclose the running code. */
   readonly #lockCallbackContext = new AsyncLocalStorage<readonly RunningLockCallback[]>();
@@ -43,9 +43,9 @@ export class ClientResources {
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
    * calls.
    */
-  #inFlightWrites = 0;
+  #inFlightWriteCount = 0;
   #refusesWrites = false;
-  readonly #writesDrainedController = new AbortController();
+  readonly #abortedWhenWritesHaveDrained = new AbortController();
   #closePromise: Promise<void> | null = null;
   #closeDeadlineMs: number | undefined;
 
@@ -59,7 +59,7 @@ export class ClientResources {
   }
 
   /** Runs a call, and aborts its signal when `close` begins. */
-  async runUntilClose<Result>(
+  async runAndAbortOnClose<Result>(
     budget: TimeBudget,
     call: (budget: TimeBudget) => Promise<Result>,
   ): Promise<Result> {
@@ -72,15 +72,15 @@ export class ClientResources {
   }
 
   /** Wraps a write operation, so that `close` waits for it. */
-  trackWriteForClose<Write extends (...args: never[]) => Promise<unknown>>(write: Write): Write {
+  wrapWriteSoCloseWaitsForIt<Write extends (...args: never[]) => Promise<unknown>>(write: Write): Write {
     return (async (...args) => {
       if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
-      this.#inFlightWrites += 1;
+      this.#inFlightWriteCount += 1;
       try {
         return await write(...args);
       } finally {
-        this.#inFlightWrites -= 1;
-        if (this.#refusesWrites && this.#inFlightWrites === 0) this.#writesDrainedController.abort();
+        this.#inFlightWriteCount -= 1;
+        if (this.#refusesWrites && this.#inFlightWriteCount === 0) this.#abortedWhenWritesHaveDrained.abort();
       }
     }) as Write;
   }
@@ -90,16 +90,16 @@ export class ClientResources {
     budget: TimeBudget,
     connection: FailoverConnection = this.#connection,
   ): Promise<HeldLease> {
-    const lease = await this.runUntilClose(budget, (step) => HeldLease.grant(connection, ttl, step));
+    const lease = await this.runAndAbortOnClose(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingLockCallbacks()) work.leases.add(lease);
-    for (const old of this.#leasesLeftToExpire)
-      if (old.remainingMs === 0) this.#leasesLeftToExpire.delete(old);
+    for (const old of this.#leasesNoLongerRenewed)
+      if (old.remainingMs === 0) this.#leasesNoLongerRenewed.delete(old);
     this.#keptAliveLeases.add(lease);
     onAbort(lease.signal, () => {
       this.#keptAliveLeases.delete(lease);
-      this.#leasesLeftToExpire.add(lease);
+      this.#leasesNoLongerRenewed.add(lease);
     });
-    onAbort(lease.disposedSignal, () => this.#leasesLeftToExpire.delete(lease));
+    onAbort(lease.disposedSignal, () => this.#leasesNoLongerRenewed.delete(lease));
     this.closingSignal.throwIfAborted();
     return lease;
   }
@@ -108,9 +108,9 @@ export class ClientResources {
    * Keeps renewing a lock's lease until the lock's signal aborts. The lease is then left to expire instead of being
    * revoked, so that the application has time to stop the protected work.
    */
-  trackManuallyHeldLock(lock: HeldLock): HeldLock {
+  trackLockWithoutCallback(lock: HeldLock): HeldLock {
     this.closingSignal.throwIfAborted();
-    this.#manuallyHeldLocksByLease.set(lock.lease, lock);
+    this.#locksWithoutCallbackByLease.set(lock.lease, lock);
     onAbort(lock.signal, () => {
       if (this.closingSignal.aborted) return;
       if (lock.lostSignal.aborted && !lock.releasedSignal.aborted) warn(lock.lostSignal.reason.message);
@@ -127,7 +127,7 @@ export class ClientResources {
     this.closingSignal.throwIfAborted();
     const work: RunningLockCallback = {
       leases: new WeakSet([lock.lease]),
-      unblockCloseController: new AbortController(),
+      abortedWhenCloseMayProceed: new AbortController(),
     };
     this.#runningLockCallbacks.add(work);
     try {
@@ -143,7 +143,7 @@ export class ClientResources {
       this.#runningLockCallbacks.delete(work);
       // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
       if (this.#runningLockCallbacks.size === 0) this.#lockCallbackContext.disable();
-      work.unblockCloseController.abort();
+      work.abortedWhenCloseMayProceed.abort();
       await lock.release();
     }
   }
@@ -157,9 +157,9 @@ export class ClientResources {
     // Not waiting at all would be unsafe. A signal handler that the callback has installed also counts as being inside
     // the callback, and may call `close` while the callback is still working.
     if (this.#closeDeadlineMs === Infinity)
-      for (const { unblockCloseController } of this.#enclosingLockCallbacks())
-        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: unblockCloseController.signal }).then(() =>
-          unblockCloseController.abort(),
+      for (const { abortedWhenCloseMayProceed } of this.#enclosingLockCallbacks())
+        void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: abortedWhenCloseMayProceed.signal }).then(() =>
+          abortedWhenCloseMayProceed.abort(),
         );
     this.#closePromise ??= this.#releaseAll(deadline);
     this.#closeController.abort(new KvError("closed", "the client is closed"));
@@ -169,20 +169,21 @@ export class ClientResources {
   async #releaseAll(deadline: number): Promise<void> {
     const works = Array.from(
       this.#runningLockCallbacks,
-      ({ unblockCloseController }) => unblockCloseController.signal,
+      ({ abortedWhenCloseMayProceed }) => abortedWhenCloseMayProceed.signal,
     );
     const locks = this.#unexpiredLeases().flatMap(
-      (lease) => this.#manuallyHeldLocksByLease.get(lease)?.releasedSignal ?? [],
+      (lease) => this.#locksWithoutCallbackByLease.get(lease)?.releasedSignal ?? [],
     );
     await Promise.all([
       waitForAllAborted(works, deadline),
       waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS)),
     ]);
     this.#refusesWrites = true;
-    if (this.#inFlightWrites > 0) await waitForAllAborted([this.#writesDrainedController.signal], deadline);
+    if (this.#inFlightWriteCount > 0)
+      await waitForAllAborted([this.#abortedWhenWritesHaveDrained.signal], deadline);
     await this.#connection.drainWrites({ deadline });
     const running = [...this.#runningLockCallbacks];
-    for (const { unblockCloseController } of running) unblockCloseController.abort();
+    for (const { abortedWhenCloseMayProceed } of running) abortedWhenCloseMayProceed.abort();
     // Do not revoke the leases of a `withLock` callback that is still running, because another client could then take
     // the lock at once. Let them expire instead.
     const unused = this.#unexpiredLeases().filter(
@@ -193,7 +194,9 @@ export class ClientResources {
   }
 
   #unexpiredLeases(): readonly HeldLease[] {
-    return [...this.#keptAliveLeases, ...this.#leasesLeftToExpire].filter((lease) => lease.remainingMs > 0);
+    return [...this.#keptAliveLeases, ...this.#leasesNoLongerRenewed].filter(
+      (lease) => lease.remainingMs > 0,
+    );
   }
 
   #enclosingLockCallbacks(): readonly RunningLockCallback[] {
@@ -206,5 +209,5 @@ export class ClientResources {
 /** Resolves when all signals are aborted, or at the deadline. */
 async function waitForAllAborted(signals: readonly AbortSignal[], deadline: number): Promise<void> {
   const aborts = signals.map((signal) => new Promise<void>((resolve) => onAbort(signal, resolve)));
-  await withinBudget(Promise.all(aborts), { deadline });
+  await raceAgainstDeadline(Promise.all(aborts), { deadline });
 }

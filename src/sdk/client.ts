@@ -1,4 +1,4 @@
-import { bytesArgument, keyArgument, requireKnownOptions } from "./arguments.ts";
+import { parseBytesArgument, parseKeyArgument, rejectUnknownOptions } from "./arguments.ts";
 import { newTimeBudget, onAbort } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { abortableGenerator } from "./abortable-generator.ts";
@@ -14,7 +14,7 @@ import {
   type LockContender,
   type HeldLock,
 } from "./locks.ts";
-import { HeldRegistration } from "./registration.ts";
+import { KeptAliveRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
 import { UpdateQueues } from "./update-queues.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
@@ -53,15 +53,15 @@ export function newClient(connection: FailoverConnection): Client {
 
   const waitForLock = async (name: string, value: string, options: LeaseOptions): Promise<HeldLock> => {
     const contender = contenderOf(name, value, options);
-    const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) =>
+    const lock = await resources.runAndAbortOnClose(newTimeBudget(options, Infinity), (budget) =>
       acquireQueuedLock(contender, budget),
     );
     return forwardAborts(lock, options);
   };
 
   const campaign = async (name: string, value: string, options: LeaseOptions = {}): Promise<HeldLock> => {
-    requireKnownOptions(options, "ttl");
-    return resources.trackManuallyHeldLock(await waitForLock(name, value, options));
+    rejectUnknownOptions(options, "ttl");
+    return resources.trackLockWithoutCallback(await waitForLock(name, value, options));
   };
 
   // `close` does not reject unknown options, because it may be used as an event listener, and then gets an argument
@@ -74,35 +74,35 @@ export function newClient(connection: FailoverConnection): Client {
     bytes: newStore(connection, BYTES_CODEC, resources, updateQueues),
     json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
-      requireKnownOptions(options, "ttl");
-      const lease = await resources.newLease(options.ttl, connection.newBudget(options));
+      rejectUnknownOptions(options, "ttl");
+      const lease = await resources.newLease(options.ttl, connection.newTimeBudget(options));
       onAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
-      requireKnownOptions(options, "ttl");
+      rejectUnknownOptions(options, "ttl");
       const { ttl } = options;
-      return HeldRegistration.register(
+      return KeptAliveRegistration.register(
         {
           connection,
-          key: keyArgument(key),
-          value: bytesArgument(value, "a value"),
+          key: parseKeyArgument(key),
+          value: parseBytesArgument(value, "a value"),
           newLease: (budget, current) => resources.newLease(ttl, budget, current),
         },
-        connection.newBudget(options),
+        connection.newTimeBudget(options),
       );
     },
     lock: (name, options) => campaign(name, "", options),
     async tryLock(name, options = {}) {
-      requireKnownOptions(options, "ttl", "value");
+      rejectUnknownOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
-      const lock = await resources.runUntilClose(connection.newBudget(options), (budget) =>
+      const lock = await resources.runAndAbortOnClose(connection.newTimeBudget(options), (budget) =>
         acquireIfFree(contender, budget),
       );
-      return lock && resources.trackManuallyHeldLock(forwardAborts(lock, options));
+      return lock && resources.trackLockWithoutCallback(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
-      requireKnownOptions(options, "ttl", "value");
+      rejectUnknownOptions(options, "ttl", "value");
       return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,

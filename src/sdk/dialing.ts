@@ -6,7 +6,7 @@ import { isIP, type Socket } from "node:net";
 import { checkServerIdentity, connect, createSecureContext, type SecureContext } from "node:tls";
 import * as grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
-import { bytesArgument, requireKnownFields } from "./arguments.ts";
+import { parseBytesArgument, rejectUnknownFields } from "./arguments.ts";
 import { hostOf, SocketChannel } from "../client-core/channel.ts";
 import type { DialSettings } from "../client-core/endpoint.ts";
 import { invalidArgument } from "../client-core/errors.ts";
@@ -21,9 +21,9 @@ export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grp
     grpc,
     dial: (address, round) =>
       new SocketChannel(grpc, address, {
-        lookUp: resolveHostAddresses,
-        previousDialCount: round,
-        tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
+        resolveHostToIps: resolveHostAddresses,
+        earlierDialsToAddress: round,
+        performTlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
       }),
   };
 }
@@ -46,9 +46,9 @@ async function resolveHostAddresses(host: string): Promise<readonly string[]> {
 }
 
 function buildSecureContext(tls: TlsOptions): SecureContext {
-  requireKnownFields(tls, "ca", "cert", "key");
+  rejectUnknownFields(tls, "ca", "cert", "key");
   const [ca, key, cert] = (["ca", "key", "cert"] as const).map((name) => {
-    const pem = tls[name] === undefined ? undefined : bytesArgument(tls[name], `tls.${name}`);
+    const pem = tls[name] === undefined ? undefined : parseBytesArgument(tls[name], `tls.${name}`);
     if (pem?.includes("-----BEGIN") === false)
       throw invalidArgument(`tls.${name} must be the content of a PEM file, and not its path`);
     return pem;

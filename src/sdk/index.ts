@@ -1,6 +1,6 @@
 /** The module "raftkv": a client of RaftKV and of etcd, for Bun and Node.js 20. docs/clients.md is its reference. */
-import { requireKnownOptions } from "./arguments.ts";
-import { withinBudget } from "../client-core/budget.ts";
+import { rejectUnknownOptions } from "./arguments.ts";
+import { raceAgainstDeadline } from "../client-core/budget.ts";
 import { newClient } from "./client.ts";
 import { FailoverConnection } from "../client-core/connection.ts";
 import { dialSettingsFor } from "./dialing.ts";
@@ -15,7 +15,7 @@ const ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5
 
 /** Resolves when an endpoint has answered, and has accepted the login. Rejects with KvError. */
 export async function connect(options: ConnectOptions = {}): Promise<Client> {
-  requireKnownOptions(options, "endpoints", "tls", "user", "password");
+  rejectUnknownOptions(options, "endpoints", "tls", "user", "password");
   const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 10_000 } = options;
   if (typeof user !== typeof password) throw invalidArgument("give both user and password");
   const parsed = String(endpoints).split(",").map(parseEndpoint);
@@ -38,11 +38,11 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
     timeoutMs,
   });
   try {
-    const budget = connection.newBudget(options);
-    await withinBudget(connection.logIn(), { ...budget, deadline: Infinity });
+    const budget = connection.newTimeBudget(options);
+    await raceAgainstDeadline(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
     isConnecting = false;
-    await withinBudget(connection.requireOneCluster(), budget);
+    await raceAgainstDeadline(connection.requireOneCluster(), budget);
     return newClient(connection);
   } catch (error) {
     connection.close();

@@ -1,5 +1,5 @@
 import type { LeaseGrantResponse } from "../../proto/etcd/rpc.ts";
-import { integerArgument, requireKnownOptions } from "./arguments.ts";
+import { parseIntegerArgument, rejectUnknownOptions } from "./arguments.ts";
 import { linkedAbortController, timeLeftMs, sleep, type TimeBudget } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
@@ -15,7 +15,7 @@ const RENEWALS_PER_TTL = 6;
  * Example: a lease of 15 s is renewed every 2.5 s. After 10 s without a renewal its signal aborts, 5 s before it can
  * expire.
  */
-const TTL_FRACTION_UNTIL_LOST = 2 / 3;
+const LEASE_LOST_AFTER_TTL_FRACTION = 2 / 3;
 
 /**
  * Grants a lease. Rejects with KvError, but never with "unknownOutcome": if the response is lost, the lease has no keys
@@ -27,7 +27,7 @@ export async function requestLease(
   budget: TimeBudget,
 ): Promise<LeaseGrantResponse> {
   try {
-    return await connection.write(RPCS.grant, { TTL: integerArgument(ttl, "ttl") }, budget);
+    return await connection.write(RPCS.grant, { TTL: parseIntegerArgument(ttl, "ttl") }, budget);
   } catch (error) {
     throw hasCode(error, "unknownOutcome") ? error.cause : error;
   }
@@ -37,9 +37,9 @@ export class HeldLease implements Lease {
   readonly id: bigint;
   readonly signal: AbortSignal;
   readonly #connection: FailoverConnection;
-  readonly #endController: AbortController;
-  readonly #disposeController = new AbortController();
-  readonly #lossController = new AbortController();
+  readonly #abortedWhenNoLongerHeld: AbortController;
+  readonly #abortedWhenDisposed = new AbortController();
+  readonly #abortedWhenLeaseIsLost = new AbortController();
   /** Why the last renewal has failed. */
   #lastRenewalError: KvError | undefined;
   readonly #ttlMs: number;
@@ -53,8 +53,8 @@ export class HeldLease implements Lease {
 
   private constructor(connection: FailoverConnection, { ID, TTL }: LeaseGrantResponse, sentMs: number) {
     this.#connection = connection;
-    this.#endController = linkedAbortController(connection.closed);
-    this.signal = this.#endController.signal;
+    this.#abortedWhenNoLongerHeld = linkedAbortController(connection.closed);
+    this.signal = this.#abortedWhenNoLongerHeld.signal;
     [this.id, this.#ttlMs, this.#lastRenewalSentAtMs] = [ID, Number(TTL) * 1000, sentMs];
     this.abortIfRenewalOverdue();
     void this.#keepRenewing();
@@ -70,7 +70,7 @@ export class HeldLease implements Lease {
       const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
       // If the grant was slow, for example during a failover, too little of the TTL is left for renewals. Let that
       // lease expire, and request a new one.
-      if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * TTL_FRACTION_UNTIL_LOST) / 2)
+      if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * LEASE_LOST_AFTER_TTL_FRACTION) / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
@@ -82,12 +82,12 @@ export class HeldLease implements Lease {
 
   /** Aborted when `revoke` succeeds. Also aborted when disposal finishes, even if it failed to revoke the lease. */
   get disposedSignal(): AbortSignal {
-    return this.#disposeController.signal;
+    return this.#abortedWhenDisposed.signal;
   }
 
   /** Aborted when the lease ends unexpectedly, for example because it could not be renewed in time. */
   get lostSignal(): AbortSignal {
-    return this.#lossController.signal;
+    return this.#abortedWhenLeaseIsLost.signal;
   }
 
   toJSON(): { readonly id: string } {
@@ -106,7 +106,7 @@ export class HeldLease implements Lease {
   abortIfRenewalOverdue(): void {
     clearTimeout(this.#expiryTimer);
     const trustedMs = timeLeftMs({
-      deadline: this.#lastRenewalSentAtMs + TTL_FRACTION_UNTIL_LOST * this.#ttlMs,
+      deadline: this.#lastRenewalSentAtMs + LEASE_LOST_AFTER_TTL_FRACTION * this.#ttlMs,
     });
     if (trustedMs === 0) this.#markLost("could not be renewed in time");
     else if (!this.signal.aborted)
@@ -114,13 +114,13 @@ export class HeldLease implements Lease {
   }
 
   async revoke(options: CallOptions = {}): Promise<void> {
-    requireKnownOptions(options);
-    const budget = this.#connection.newBudget(options);
+    rejectUnknownOptions(options);
+    const budget = this.#connection.newTimeBudget(options);
     this.#abortWithReason("was revoked");
     await this.#connection.write(RPCS.revoke, { ID: this.id }, budget).catch((error: unknown) => {
       if (options.signal?.aborted === true || !hasCode(error, "leaseExpired")) throw error;
     });
-    this.#disposeController.abort();
+    this.#abortedWhenDisposed.abort();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -128,11 +128,11 @@ export class HeldLease implements Lease {
     this.#pendingRevoke ??= this.#tryToRevoke();
     await this.#pendingRevoke;
     this.#pendingRevoke = null;
-    this.#disposeController.abort();
+    this.#abortedWhenDisposed.abort();
   }
 
   async #tryToRevoke(): Promise<void> {
-    const budget = this.#connection.newBudget({ timeoutMs: Math.min(2000, this.#ttlMs) });
+    const budget = this.#connection.newTimeBudget({ timeoutMs: Math.min(2000, this.#ttlMs) });
     // Revoking is idempotent, because lease ids are never reused, so it is retried like a read. Without retries, a lock
     // could stay held until its lease expires.
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});
@@ -160,10 +160,12 @@ export class HeldLease implements Lease {
     if (this.signal.aborted) return;
     const cause = this.#lastRenewalError;
     this.#abortWithReason(cause === undefined ? why : `${why}: ${cause.message}`, cause);
-    this.#lossController.abort(this.signal.reason);
+    this.#abortedWhenLeaseIsLost.abort(this.signal.reason);
   }
 
   #abortWithReason(why: string, cause?: KvError): void {
-    this.#endController.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
+    this.#abortedWhenNoLongerHeld.abort(
+      new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }),
+    );
   }
 }

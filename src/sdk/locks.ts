@@ -6,14 +6,20 @@
  * A's key, and C watches B's. If B gives up, C reads the queue again and watches A's key.
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
-import { bytesArgument, keyArgument, rangeArgument, requireKnownOptions, type Range } from "./arguments.ts";
+import {
+  parseBytesArgument,
+  parseKeyArgument,
+  parseRangeArgument,
+  rejectUnknownOptions,
+  type Range,
+} from "./arguments.ts";
 import {
   abortError,
   linkedAbortController,
   timeLeftMs,
   onAbort,
   sleep,
-  withinBudget,
+  raceAgainstDeadline,
   type TimeBudget,
 } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
@@ -44,11 +50,11 @@ export interface HeldLock extends Lock {
 }
 
 /** The guard of an acquired lock, and a revision at which its key was first in the queue. */
-type GuardAndRevision = readonly [Guard, number];
+type LockGuardAndAcquiredRevision = readonly [Guard, number];
 
 /** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
 export function acquireQueuedLock(contender: LockContender, budget: TimeBudget): Promise<HeldLock> {
-  return acquireWithStrategy(joinQueueAndWait, contender, budget);
+  return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
 }
 
 /** Acquires the lock without waiting. Resolves to undefined if another contender holds it. Rejects with KvError. */
@@ -64,14 +70,14 @@ export async function acquireIfFree(
   );
   if (kvs.length > 0) return undefined;
   try {
-    return await acquireWithStrategy(joinQueueIfEmpty, contender, budget);
+    return await acquireByJoiningQueue(joinQueueIfEmpty, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict")) return undefined;
     throw error;
   }
 }
 
-async function acquireWithStrategy(
+async function acquireByJoiningQueue(
   takeTurn: typeof joinQueueAndWait,
   contender: LockContender,
   budget: TimeBudget,
@@ -115,15 +121,21 @@ async function joinQueueIfEmpty(
   queue: Range,
   lease: HeldLease,
   budget: TimeBudget,
-): Promise<GuardAndRevision> {
+): Promise<LockGuardAndAcquiredRevision> {
   const key = contenderKey(name, lease);
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 } as const;
   const request = {
     compare: [isEmpty],
     success: [
-      { request_put: { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id } },
+      {
+        request_put: {
+          key: parseKeyArgument(key),
+          value: parseBytesArgument(value, "a value"),
+          lease: lease.id,
+        },
+      },
     ],
-    failure: [{ request_range: { key: keyArgument(key) } }],
+    failure: [{ request_range: { key: parseKeyArgument(key) } }],
   };
   // The transaction is idempotent, so it is retried like a read: a second attempt finds the key that the first has put.
   const response = await connection.read(RPCS.txn, request, singleCallBudget(connection, budget));
@@ -139,9 +151,9 @@ async function joinQueueAndWait(
   queue: Range,
   lease: HeldLease,
   budget: TimeBudget,
-): Promise<GuardAndRevision> {
+): Promise<LockGuardAndAcquiredRevision> {
   const key = contenderKey(name, lease);
-  const put = { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id };
+  const put = { key: parseKeyArgument(key), value: parseBytesArgument(value, "a value"), lease: lease.id };
   const guard = {
     key,
     fencingToken: responseRevision(
@@ -164,7 +176,7 @@ async function joinQueueAndWait(
     );
     const ahead = response.responses[0]?.response_range?.kvs[0];
     if (ahead === undefined) return [guard, responseRevision(response)];
-    await withinBudget(
+    await raceAgainstDeadline(
       waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal),
       budget,
     );
@@ -192,10 +204,13 @@ function newHeldLock(
   // The lock's key is watched, because an operator can delete it while lease renewals keep succeeding.
   const watchKey = async (): Promise<void> => {
     for (let checked = revision; !signal.aborted;) {
-      await waitForNextChange(connection, { key: keyArgument(guard.key) }, checked, signal);
-      const response = await sendGuardedTxn(connection, {}, guard, connection.newBudget({ signal })).catch(
-        falseIfTransient,
-      );
+      await waitForNextChange(connection, { key: parseKeyArgument(guard.key) }, checked, signal);
+      const response = await sendGuardedTxn(
+        connection,
+        {},
+        guard,
+        connection.newTimeBudget({ signal }),
+      ).catch(falseIfTransient);
       if (response !== false) checked = responseRevision(response);
     }
   };
@@ -226,9 +241,9 @@ export async function readLockQueueHead(
   options: CallOptions,
 ): Promise<readonly [KeyValue | undefined, number]> {
   requireLockName(name);
-  requireKnownOptions(options);
+  rejectUnknownOptions(options);
   const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 } as const;
-  const response = await connection.read(RPCS.range, request, connection.newBudget(options));
+  const response = await connection.read(RPCS.range, request, connection.newTimeBudget(options));
   return [response.kvs[0], responseRevision(response)];
 }
 
@@ -286,10 +301,10 @@ function contenderKey(name: string, lease: HeldLease): string {
 }
 
 function lockQueueRange(name: string): Range {
-  return rangeArgument({ prefix: `${name}/` });
+  return parseRangeArgument({ prefix: `${name}/` });
 }
 
 /** Returns the deadline and signal for one RPC while waiting for a lock. The RPC gets at most the client's default timeout. */
 function singleCallBudget(connection: FailoverConnection, { deadline, signal }: TimeBudget): TimeBudget {
-  return { deadline: Math.min(deadline, connection.newBudget().deadline), signal };
+  return { deadline: Math.min(deadline, connection.newTimeBudget().deadline), signal };
 }

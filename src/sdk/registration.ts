@@ -18,9 +18,9 @@ interface RegistrationParams {
   readonly newLease: (budget: TimeBudget, connection: FailoverConnection) => Promise<HeldLease>;
 }
 
-export class HeldRegistration implements Registration {
+export class KeptAliveRegistration implements Registration {
   readonly #params: RegistrationParams;
-  readonly #endController: AbortController;
+  readonly #abortedOnCloseOrFailure: AbortController;
   /** The leases of this registration to which the key may still be attached, by id. */
   readonly #ownLeasesById = new Map<bigint, HeldLease>();
   #currentLease: HeldLease;
@@ -31,14 +31,14 @@ export class HeldRegistration implements Registration {
    * Whether to overwrite the key even if it is attached to another process's lease. This is set after a restore,
    * because the backup may hold the key of a process that is long gone.
    */
-  #overwritesForeignKey = false;
+  #overwritesKeyOfOtherProcess = false;
   /** The last warning since the key was last registered, so that retries do not repeat it. */
   #lastWarning: string | undefined;
 
   private constructor(registrant: RegistrationParams, lease: HeldLease) {
     this.#params = registrant;
     this.#connection = registrant.connection;
-    this.#endController = linkedAbortController(registrant.connection.closed);
+    this.#abortedOnCloseOrFailure = linkedAbortController(registrant.connection.closed);
     this.#currentLease = lease;
     this.#lastSeenKeyLeaseId = lease.id;
     this.#ownLeasesById.set(lease.id, lease);
@@ -52,7 +52,7 @@ export class HeldRegistration implements Registration {
    * Registers the key, or rejects with KvError. An existing key is overwritten, so that a restarted process need not
    * wait for its predecessor's lease to expire.
    */
-  static async register(registrant: RegistrationParams, budget: TimeBudget): Promise<HeldRegistration> {
+  static async register(registrant: RegistrationParams, budget: TimeBudget): Promise<KeptAliveRegistration> {
     const { connection, key, value, newLease } = registrant;
     for (;;) {
       const lease = await newLease(budget, connection);
@@ -64,7 +64,7 @@ export class HeldRegistration implements Registration {
       ];
       try {
         await connection.write(RPCS.txn, { success }, budget);
-        return new HeldRegistration(registrant, lease);
+        return new KeptAliveRegistration(registrant, lease);
       } catch (error) {
         await lease[Symbol.asyncDispose]();
         if (!hasCode(error, "leaseExpired")) throw error;
@@ -82,7 +82,7 @@ export class HeldRegistration implements Registration {
   }
 
   get signal(): AbortSignal {
-    return this.#endController.signal;
+    return this.#abortedOnCloseOrFailure.signal;
   }
 
   get error(): KvError | undefined {
@@ -97,7 +97,7 @@ export class HeldRegistration implements Registration {
 
   /** Ends the registration. It revokes the leases instead of deleting the key, which another process may own by now. */
   async #end(reason: KvError): Promise<void> {
-    this.#endController.abort(reason);
+    this.#abortedOnCloseOrFailure.abort(reason);
     await Promise.all(Array.from(this.#ownLeasesById.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
 
@@ -111,7 +111,7 @@ export class HeldRegistration implements Registration {
       const forget = onAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
       try {
         if (this.#currentLease.signal.aborted) {
-          const budget = this.#connection.newBudget({ signal: attempt.signal });
+          const budget = this.#connection.newTimeBudget({ signal: attempt.signal });
           this.#currentLease = await this.#params.newLease(budget, this.#connection);
         }
         this.#ownLeasesById.set(this.#currentLease.id, this.#currentLease);
@@ -134,9 +134,9 @@ export class HeldRegistration implements Registration {
   #switchToLatestCluster(): void {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#currentLease.stopRenewing();
-    this.#connection = this.#connection.latestConnection;
+    this.#connection = this.#connection.latestClusterConnection;
     // Overwrite the key in the new cluster, unless another process had already taken the key over in the old one.
-    this.#overwritesForeignKey ||=
+    this.#overwritesKeyOfOtherProcess ||=
       this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
 
@@ -154,7 +154,7 @@ export class HeldRegistration implements Registration {
   async #putKeyOrAwaitChange(lease: HeldLease): Promise<void> {
     const connection = this.#connection;
     const { key, value } = this.#params;
-    const budget = connection.newBudget({ signal: lease.signal });
+    const budget = connection.newTimeBudget({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
     this.#lastSeenKeyLeaseId = stored?.lease;
@@ -162,13 +162,14 @@ export class HeldRegistration implements Registration {
       if (id !== lease.id && id !== this.#lastSeenKeyLeaseId) this.#ownLeasesById.delete(id);
     if (
       stored === undefined ||
-      (stored.lease !== lease.id && (this.#overwritesForeignKey || this.#ownLeasesById.has(stored.lease)))
+      (stored.lease !== lease.id &&
+        (this.#overwritesKeyOfOtherProcess || this.#ownLeasesById.has(stored.lease)))
     ) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 } as const;
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
-      this.#overwritesForeignKey = false;
+      this.#overwritesKeyOfOtherProcess = false;
       this.#lastWarning = undefined;
       await waitForNextChange(connection, { key }, responseRevision(response), lease.signal);
     }

@@ -1,4 +1,4 @@
-import { integerArgument, keyArgument, leaseIdOf, requireKnownOptions } from "./arguments.ts";
+import { parseIntegerArgument, parseKeyArgument, leaseIdOf, rejectUnknownOptions } from "./arguments.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
 import type { ClientResources } from "./client-resources.ts";
@@ -25,18 +25,21 @@ export function newStore<Value, Input>(
 ): Store<Value, Input> {
   const store: Store<Value, Input> = {
     async get(key, options = {}) {
-      requireKnownOptions(options, "revision");
-      const request = { key: keyArgument(key), revision: integerArgument(options.revision, "revision") };
-      const [kv] = (await connection.read(RPCS.range, request, connection.newBudget(options))).kvs;
+      rejectUnknownOptions(options, "revision");
+      const request = {
+        key: parseKeyArgument(key),
+        revision: parseIntegerArgument(options.revision, "revision"),
+      };
+      const [kv] = (await connection.read(RPCS.range, request, connection.newTimeBudget(options))).kvs;
       return kv && decodeKeyValue(kv, codec);
     },
 
     async put(key, value, options = {}) {
-      requireKnownOptions(options, "ttl", "lease", "guard");
+      rejectUnknownOptions(options, "ttl", "lease", "guard");
       const { ttl, lease, guard } = options;
       if (ttl !== undefined && lease !== undefined) throw invalidArgument("give either ttl or lease");
-      const budget = connection.newBudget(options);
-      const put = { key: keyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
+      const budget = connection.newTimeBudget(options);
+      const put = { key: parseKeyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
       if (ttl !== undefined) put.lease = (await requestLease(connection, ttl, budget)).ID;
       const written =
         guard === undefined
@@ -46,13 +49,13 @@ export function newStore<Value, Input>(
     },
 
     async delete(keys, options = {}) {
-      requireKnownOptions(options, "guard");
+      rejectUnknownOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
       const response = await sendGuardedTxn(
         connection,
         request,
         options.guard,
-        connection.newBudget(options),
+        connection.newTimeBudget(options),
       );
       return {
         revision: responseRevision(response),
@@ -63,8 +66,8 @@ export function newStore<Value, Input>(
     update: createUpdateMethod(connection, codec, updateQueues),
 
     async transaction(transaction, options = {}) {
-      requireKnownOptions(options, "guard");
-      const budget = connection.newBudget(options);
+      rejectUnknownOptions(options, "guard");
+      const budget = connection.newTimeBudget(options);
       const response = await sendGuardedTxn(
         connection,
         await transactionRequest(transaction, codec),
@@ -96,9 +99,9 @@ export function newStore<Value, Input>(
   };
   return {
     ...store,
-    put: resources.trackWriteForClose(store.put),
-    delete: resources.trackWriteForClose(store.delete),
-    update: resources.trackWriteForClose(store.update),
-    transaction: resources.trackWriteForClose(store.transaction),
+    put: resources.wrapWriteSoCloseWaitsForIt(store.put),
+    delete: resources.wrapWriteSoCloseWaitsForIt(store.delete),
+    update: resources.wrapWriteSoCloseWaitsForIt(store.update),
+    transaction: resources.wrapWriteSoCloseWaitsForIt(store.transaction),
   };
 }

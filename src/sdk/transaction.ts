@@ -1,6 +1,12 @@
 /** Builds etcd Txn requests, and can make them conditional on a lock being held. */
 import type { Compare, RequestOp, TxnRequest, TxnResponse } from "../../proto/etcd/rpc.ts";
-import { integerArgument, keyArgument, leaseIdOf, rangeArgument, requireKnownFields } from "./arguments.ts";
+import {
+  parseIntegerArgument,
+  parseKeyArgument,
+  leaseIdOf,
+  parseRangeArgument,
+  rejectUnknownFields,
+} from "./arguments.ts";
 import type { TimeBudget } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
@@ -19,7 +25,7 @@ export async function transactionRequest<Input>(
   transaction: Transaction<Input>,
   codec: Codec<unknown, Input>,
 ): Promise<RequestFields<TxnRequest>> {
-  requireKnownFields(transaction, "compare", "success", "failure");
+  rejectUnknownFields(transaction, "compare", "success", "failure");
   const requestsOf = (all: readonly Operation<Input>[] = []): Promise<RequestFields<RequestOp>[]> =>
     Promise.all(all.map((each) => operationToRequestOp(each, codec)));
   const comparisons = Promise.all(
@@ -43,10 +49,10 @@ export async function sendGuardedTxn(
   const send = (sent: RequestFields<TxnRequest>): Promise<TxnResponse> =>
     connection[isReadOnlyTxnRequest(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined) return send(request);
-  if (typeof guard?.key !== "string" || integerArgument(guard.fencingToken, "fencingToken") === 0)
+  if (typeof guard?.key !== "string" || parseIntegerArgument(guard.fencingToken, "fencingToken") === 0)
     throw invalidArgument("guard must be that of a lock");
   const isHeld = {
-    key: keyArgument(guard.key),
+    key: parseKeyArgument(guard.key),
     target: "CREATE",
     create_revision: guard.fencingToken,
   } as const;
@@ -65,14 +71,16 @@ async function conditionToCompares<Input>(
   condition: Condition<Input>,
   codec: Codec<unknown, Input>,
 ): Promise<readonly RequestFields<Compare>[]> {
-  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
-  const [key, result] = [keyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
+  rejectUnknownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
+  const [key, result] = [parseKeyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
   if (result === undefined)
     throw invalidArgument(`is must be one of ${Object.keys(COMPARE_RESULT_BY_OPERATOR).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
   const all = NUMERIC_COMPARE_TARGETS.flatMap(([name, target, field]): RequestFields<Compare>[] =>
-    name in condition ? [{ key, result, target, [field]: integerArgument(condition[name], name, 0) }] : [],
+    name in condition
+      ? [{ key, result, target, [field]: parseIntegerArgument(condition[name], name, 0) }]
+      : [],
   );
   if ("value" in condition)
     all.push({ key, result, target: "VALUE", value: await codec.encode(condition.value) });
@@ -86,20 +94,20 @@ async function operationToRequestOp<Input>(
   codec: Codec<unknown, Input>,
 ): Promise<RequestFields<RequestOp>> {
   if ("put" in operation) {
-    requireKnownFields(operation, "put", "value", "lease");
+    rejectUnknownFields(operation, "put", "value", "lease");
     return {
       request_put: {
-        key: keyArgument(operation.put),
+        key: parseKeyArgument(operation.put),
         lease: leaseIdOf(operation.lease),
         value: await codec.encode(operation.value),
       },
     };
   }
   if (Object.keys(operation).length === 1 && "get" in operation)
-    return { request_range: { key: keyArgument(operation.get) } };
+    return { request_range: { key: parseKeyArgument(operation.get) } };
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
-  if (typeof keys === "object" && !(keys instanceof Uint8Array)) requireKnownFields(keys, "key", "prefix");
-  return { request_delete_range: rangeArgument(keys) };
+  if (typeof keys === "object" && !(keys instanceof Uint8Array)) rejectUnknownFields(keys, "key", "prefix");
+  return { request_delete_range: parseRangeArgument(keys) };
 }

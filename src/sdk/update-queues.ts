@@ -6,7 +6,7 @@
  * update started inside the callback of another one uses separate queues, one level deeper.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
+import { raceAgainstDeadline, type TimeBudget } from "../client-core/budget.ts";
 
 /**
  * How long a slow update callback may hold up updates from other views. `kv`, `kv.bytes` and `kv.json()` are separate
@@ -15,13 +15,13 @@ import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
  * Without this limit, a callback that awaits one of the waiting updates would deadlock. The limit is short enough to
  * leave time for a retry.
  */
-const MAX_CALLBACK_BLOCKING_MS = 2500;
+const MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
 
 /** Runs the user's callback of an update. */
-type CallbackRunner = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
+type UpdateCallbackRunner = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
 
 interface QueuedUpdate {
-  readonly nestingDepth: number;
+  readonly enclosingUpdateCount: number;
 }
 
 export class UpdateQueues {
@@ -43,24 +43,25 @@ export class UpdateQueues {
    * Runs `update` once it is first in the queues of all its keys. The wait also ends if the deadline of `budget` passes
    * or its signal aborts.
    */
-  async runQueued<Result>(
+  async enqueueAndRun<Result>(
     view: number,
     keys: readonly string[],
     budget: TimeBudget,
-    update: (call: CallbackRunner) => Promise<Result>,
+    update: (call: UpdateCallbackRunner) => Promise<Result>,
   ): Promise<Result> {
     const outer = this.#enclosingUpdate.getStore();
     const turn = {
-      nestingDepth: outer !== undefined && this.#unfinishedUpdates.has(outer) ? outer.nestingDepth + 1 : 0,
+      enclosingUpdateCount:
+        outer !== undefined && this.#unfinishedUpdates.has(outer) ? outer.enclosingUpdateCount + 1 : 0,
     };
-    const inClient = this.#enqueue(keys.map((key) => `all/${turn.nestingDepth}/${key}`));
-    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.nestingDepth}/${key}`));
+    const inClient = this.#enqueue(keys.map((key) => `all/${turn.enclosingUpdateCount}/${key}`));
+    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.enclosingUpdateCount}/${key}`));
     let overdue: ReturnType<typeof setTimeout> | undefined;
     this.#unfinishedUpdates.add(turn);
     try {
-      await withinBudget(Promise.all([inClient.earlier, inView.earlier]), budget);
+      await raceAgainstDeadline(Promise.all([inClient.earlier, inView.earlier]), budget);
       return await update(async (change) => {
-        overdue = setTimeout(inClient.leave, MAX_CALLBACK_BLOCKING_MS).unref();
+        overdue = setTimeout(inClient.leave, MAX_WAIT_BEHIND_SLOW_CALLBACK_MS).unref();
         const result = await this.#enclosingUpdate.run(turn, change);
         clearTimeout(overdue);
         return result;

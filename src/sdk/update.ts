@@ -5,13 +5,13 @@
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { Compare, TxnRequest } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { keyArgument, requireKnownOptions } from "./arguments.ts";
+import { parseKeyArgument, rejectUnknownOptions } from "./arguments.ts";
 import {
   abortError,
   linkedAbortController,
   timeLeftMs,
   sleep,
-  withinBudget,
+  raceAgainstDeadline,
   type TimeBudget,
 } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
@@ -32,7 +32,7 @@ const MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;
  * The most keys for which an update also compares the old values. A transaction allows 128 conditions by default: a
  * lock's guard takes one, and each key takes two.
  */
-const MAX_KEYS_FOR_VALUE_COMPARE = 63;
+const MAX_VALUE_COMPARISONS_PER_TXN = 63;
 
 type SingleKeyUpdater<Value, Input> = (old: Value | undefined) => Input | Promise<Input>;
 type MultiKeyUpdater<Value, Input> = (
@@ -64,13 +64,13 @@ export function createUpdateMethod<Value, Input>(
     change: MultiKeyUpdater<Value, Input>,
     options: WriteOptions,
   ): Promise<UpdateResult<Input>> => {
-    requireKnownOptions(options, "guard");
-    const keys = Array.from(given, keyArgument);
-    const budget = connection.newBudget(options);
+    rejectUnknownOptions(options, "guard");
+    const keys = Array.from(given, parseKeyArgument);
+    const budget = connection.newTimeBudget(options);
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0) throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length) throw invalidArgument("the keys of an update must differ");
-    return queues.runQueued(view, names, budget, (call) =>
+    return queues.enqueueAndRun(view, names, budget, (call) =>
       update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))),
     );
   };
@@ -137,7 +137,7 @@ function compareAndSwapTxn(
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
   // The values are compared too, because a restored cluster can have another value at the same revision.
-  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_KEYS_FOR_VALUE_COMPARE)
+  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN)
     for (const kv of old)
       if (kv !== undefined) compare.push({ key: kv.key, target: "VALUE", value: kv.value });
   const success = keys.map((key, at) => ({
@@ -154,7 +154,7 @@ async function runWithinBudget<Result extends object>(
 ): Promise<Result> {
   const stop = linkedAbortController(budget.signal, connection.closed);
   try {
-    const result = await withinBudget(work(), { ...budget, signal: stop.signal });
+    const result = await raceAgainstDeadline(work(), { ...budget, signal: stop.signal });
     if (result !== undefined) return result;
     if (stop.signal.aborted) throw abortError(stop.signal);
     throw new KvError("unavailable", "timed out: the function of the update has not returned");

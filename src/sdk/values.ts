@@ -2,7 +2,7 @@
 import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { describeError } from "../base/errors.ts";
-import { bytesArgument, builtInTypeOf } from "./arguments.ts";
+import { parseBytesArgument, builtInTypeOf } from "./arguments.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import type { Bytes, Change, Entry, InvalidOptions, Schema } from "./types.ts";
 
@@ -14,7 +14,7 @@ export interface Codec<Value, Input> {
 const strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export const BYTES_CODEC: Codec<Uint8Array, Bytes> = {
-  encode: (value) => bytesArgument(value, "a value"),
+  encode: (value) => parseBytesArgument(value, "a value"),
   // The bytes are copied, because a view would keep the whole response in memory.
   decode: (bytes) => new Uint8Array(bytes),
 };

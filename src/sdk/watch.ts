@@ -10,7 +10,7 @@ import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { WatchResponse } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { errorNameOf, type ErrorName } from "../client-core/error-names.ts";
-import { integerArgument, type Range } from "./arguments.ts";
+import { parseIntegerArgument, type Range } from "./arguments.ts";
 import { linkedAbortController, onAbort, sleep } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import type { Endpoint } from "../client-core/endpoint.ts";
@@ -66,13 +66,13 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   readonly #connection: FailoverConnection;
   readonly #range: Range;
   readonly #options: WatchOptions;
-  readonly #initialRevisionRead: Promise<void>;
+  readonly #untilInitialRevisionIsRead: Promise<void>;
   /** The first revision that the watch has not received; 0 until the start revision is known. */
   #nextRevision: number;
   /** The highest revision seen. If the store later reports a lower one, it was restored. */
   #highestSeenRevision: number;
   #clusterId: bigint | undefined;
-  #undeliveredRevisions: RevisionEvents[] = [];
+  #undeliveredEventsPerRevision: RevisionEvents[] = [];
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
@@ -81,12 +81,14 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#highestSeenRevision = options.after ?? 0;
     this.#nextRevision =
-      options.after === undefined ? integerArgument(options.fromRevision, "fromRevision") : options.after + 1;
-    this.#initialRevisionRead = this.#readStoreRevision(options.startsLocally);
-    if (this.#nextRevision === 0) connection.pendingWatchStarts.add(this.#initialRevisionRead);
-    void this.#initialRevisionRead
+      options.after === undefined
+        ? parseIntegerArgument(options.fromRevision, "fromRevision")
+        : options.after + 1;
+    this.#untilInitialRevisionIsRead = this.#readStoreRevision(options.startsLocally);
+    if (this.#nextRevision === 0) connection.pendingWatchStarts.add(this.#untilInitialRevisionIsRead);
+    void this.#untilInitialRevisionIsRead
       .catch(() => {})
-      .then(() => connection.pendingWatchStarts.delete(this.#initialRevisionRead));
+      .then(() => connection.pendingWatchStarts.delete(this.#untilInitialRevisionIsRead));
   }
 
   get isStopped(): boolean {
@@ -112,15 +114,15 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
 
   async *eventsByRevision(): AsyncGenerator<RevisionEvents> {
     const stop = linkedAbortController(
-      this.#connection.newBudget(this.#options).signal,
+      this.#connection.newTimeBudget(this.#options).signal,
       this.#connection.closed,
     );
     const { signal } = stop;
     try {
-      await this.#initialRevisionRead;
+      await this.#untilInitialRevisionIsRead;
       for (let failures = 0; !signal.aborted;) {
-        const [before, { endpoint }] = [this.#nextRevision, this.#connection];
-        if (endpoint !== null) yield* this.#readOneStream(endpoint, signal);
+        const [before, { currentEndpoint }] = [this.#nextRevision, this.#connection];
+        if (currentEndpoint !== null) yield* this.#readOneStream(currentEndpoint, signal);
         failures = this.#nextRevision > before ? 0 : failures + 1;
         await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
         while (!(await this.#readStoreRevision().then(() => true, falseIfTransient))) {
@@ -144,7 +146,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     const response = await this.#connection.read(
       RPCS.range,
       request,
-      this.#connection.newBudget(this.#options),
+      this.#connection.newTimeBudget(this.#options),
     );
     this.#clusterId = response.header?.cluster_id;
     if (responseRevision(response) < this.#highestSeenRevision) throw clusterChanged();
@@ -205,11 +207,11 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     });
     const forget = onAbort(signal, finish);
     try {
-      while (state.end === undefined || this.#undeliveredRevisions.length > 0) {
-        if (this.#undeliveredRevisions.length === 0)
+      while (state.end === undefined || this.#undeliveredEventsPerRevision.length > 0) {
+        if (this.#undeliveredEventsPerRevision.length === 0)
           await new Promise<void>((resolve) => (state.wake = resolve));
         this.#queuedBytes = 0;
-        for (const whole of this.#undeliveredRevisions.splice(0)) if (!signal.aborted) yield whole;
+        for (const whole of this.#undeliveredEventsPerRevision.splice(0)) if (!signal.aborted) yield whole;
       }
       if (state.end !== null) throw state.end;
     } finally {
@@ -245,8 +247,9 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
     if (revision < this.#nextRevision) return;
     this.#nextRevision = revision + 1;
     // Replace a queued progress notification, so that these do not pile up while the consumer is not reading.
-    if (this.#undeliveredRevisions.at(-1)?.events.length === 0) this.#undeliveredRevisions.pop();
-    this.#undeliveredRevisions.push({ revision, events });
+    if (this.#undeliveredEventsPerRevision.at(-1)?.events.length === 0)
+      this.#undeliveredEventsPerRevision.pop();
+    this.#undeliveredEventsPerRevision.push({ revision, events });
   }
 }
 

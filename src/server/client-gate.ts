@@ -16,7 +16,7 @@ const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, rights, service }) =>
 
 type PortKind = "peer" | "client";
 
-interface ClientRefusal {
+interface ReasonToRefuseClients {
   readonly portKind: PortKind | "all";
   readonly why: string;
   readonly untilLifted: Promise<void>;
@@ -28,27 +28,27 @@ const rejectWithNoLeader: Method = () => {
 
 export class ClientGate {
   /** Whether the readiness check may pass while this member is a learner. */
-  mayBeReadyAsLearner = false;
-  readonly #activeRefusals = new Set<ClientRefusal>();
-  #mayServeDelayedCalls: Promise<boolean> | null = null;
+  allowsLearnerToReportReady = false;
+  readonly #reasonsToRefuseClients = new Set<ReasonToRefuseClients>();
+  #pendingDecisionOnDelayedCalls: Promise<boolean> | null = null;
 
   get isClosed(): boolean {
-    return this.#activeRefusals.size > 0;
+    return this.#reasonsToRefuseClients.size > 0;
   }
 
   /** Refuses client calls until the returned function is called. Health checks fail with the message `why`. */
-  close(why: string, ports: ClientRefusal["portKind"] = "all"): () => void {
+  close(why: string, ports: ReasonToRefuseClients["portKind"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
     const closure = { portKind: ports, why, untilLifted: ended };
-    this.#activeRefusals.add(closure);
+    this.#reasonsToRefuseClients.add(closure);
     return () => {
-      this.#activeRefusals.delete(closure);
+      this.#reasonsToRefuseClients.delete(closure);
       resolve();
     };
   }
 
   async waitUntilOpen(): Promise<void> {
-    for (const { untilLifted } of this.#activeRefusals) await untilLifted;
+    for (const { untilLifted } of this.#reasonsToRefuseClients) await untilLifted;
   }
 
   /**
@@ -56,8 +56,8 @@ export class ClientGate {
    * to false to refuse them. Health checks are not delayed.
    */
   delayCallsUntil(ended: Promise<boolean>): void {
-    this.#mayServeDelayedCalls = ended.then((mayServe) => {
-      if (mayServe) this.#mayServeDelayedCalls = null;
+    this.#pendingDecisionOnDelayedCalls = ended.then((mayServe) => {
+      if (mayServe) this.#pendingDecisionOnDelayedCalls = null;
       return mayServe;
     });
   }
@@ -66,7 +66,7 @@ export class ClientGate {
    * Wraps a port's gRPC methods, so that `delayCallsUntil` can delay client calls. A delayed call is authorized again before
    * it runs.
    */
-  makeMethodsDelayable({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
+  wrapMethodsToWaitAtGate({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
       (hold: Promise<boolean>, path: string, method: Method): Method =>
       (call) => {
@@ -81,32 +81,43 @@ export class ClientGate {
     return {
       get: (path) => {
         const method = methods.get(path);
-        if (this.#mayServeDelayedCalls === null || method === undefined || !CLIENT_RPC_PATHS.has(path))
+        if (
+          this.#pendingDecisionOnDelayedCalls === null ||
+          method === undefined ||
+          !CLIENT_RPC_PATHS.has(path)
+        )
           return method;
-        return holding(this.#mayServeDelayedCalls, path, method);
+        return holding(this.#pendingDecisionOnDelayedCalls, path, method);
       },
     };
   }
 
   /** Wraps a port's access check, so that client calls are refused while the gate is closed. */
-  wrapGuard(guard: Pick<AuthGuard, "check">, kind: PortKind): Pick<AuthGuard, "check"> {
-    const applies = ({ portKind }: ClientRefusal): boolean => portKind === "all" || portKind === kind;
+  wrapGuard(
+    guard: Pick<AuthGuard, "authorizeUnlessDeferred">,
+    kind: PortKind,
+  ): Pick<AuthGuard, "authorizeUnlessDeferred"> {
+    const applies = ({ portKind }: ReasonToRefuseClients): boolean => portKind === "all" || portKind === kind;
     return {
-      check: (call, path) => {
+      authorizeUnlessDeferred: (call, path) => {
         // Use "no leader", because it tells clients that the call had no effect, so they try another member.
-        if (this.isClosed && CLIENT_RPC_PATHS.has(path) && this.#activeRefusals.values().some(applies))
+        if (
+          this.isClosed &&
+          CLIENT_RPC_PATHS.has(path) &&
+          this.#reasonsToRefuseClients.values().some(applies)
+        )
           throw etcdError("no leader");
-        guard.check(call, path);
+        guard.authorizeUnlessDeferred(call, path);
       },
     };
   }
 
   /** Wraps a health source, so that it reports a failure while the gate is closed. */
-  wrapHealth(source: HealthSource): HealthSource {
+  wrapHealthToFailWhileClosed(source: HealthSource): HealthSource {
     return {
       ...source,
-      read: async () => this.#activeRefusals.values().next().value?.why ?? source.read?.() ?? null,
-      isLearner: () => !this.mayBeReadyAsLearner && source.isLearner?.() === true,
+      read: async () => this.#reasonsToRefuseClients.values().next().value?.why ?? source.read?.() ?? null,
+      isLearner: () => !this.allowsLearnerToReportReady && source.isLearner?.() === true,
     };
   }
 }

@@ -1,11 +1,14 @@
-import type { System } from "./system.ts";
+import type { OperatingSystem } from "./system.ts";
 
 /** Resolves to the free space on the directory's disk; null if the file system reports none. */
-export async function freeDiskBytes(system: System, directory: string): Promise<number | null> {
+export async function freeDiskBytes(system: OperatingSystem, directory: string): Promise<number | null> {
   return (await system.diskSize(directory))?.freeBytes ?? null;
 }
 
 /** Resolves to the disk's free space plus the size of `directory`. A size that cannot be measured counts as 0. */
-export async function freeBytesIfDirectoryDeleted(system: System, directory: string): Promise<number> {
+export async function bytesFreeIfDirectoryDeleted(
+  system: OperatingSystem,
+  directory: string,
+): Promise<number> {
   return (await system.directoryBytes(directory)) + ((await freeDiskBytes(system, directory)) ?? 0);
 }

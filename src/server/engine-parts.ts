@@ -1,23 +1,23 @@
 /** Builds the engine's dependencies for a real server: clock, network, limits from config.ini, and logging. */
-import { routingWithOldLeaders } from "../api/legacy/old-leader-routing.ts";
-import { oldLeaderConnector } from "../api/legacy/old-leader.ts";
+import { createLegacyCompatibleRouting } from "../api/legacy/old-leader-routing.ts";
+import { createLegacyLeaderConnector } from "../api/legacy/old-leader.ts";
 import type { Config } from "../base/config/config.ts";
 import { KvStateMachine } from "../engine/kv/state-machine.ts";
-import { DEFAULT_TUNING } from "../engine/kv/store/tuning.ts";
+import { DEFAULT_STORE_TUNING } from "../engine/kv/store/tuning.ts";
 import type { NodeEvent } from "../engine/node/node-event.ts";
 import type { Node } from "../engine/node/node.ts";
-import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
+import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../engine/node/peer-message.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
 import { PeerTransport, type LinkObserver } from "../net/peer-transport.ts";
-import type { Addresses } from "../net/member-addresses.ts";
-import type { EngineParts } from "./engine.ts";
+import type { MemberAddressBook } from "../net/member-addresses.ts";
+import type { EngineDependencies } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 import { GrpcLeaderLink } from "../routing/grpc-link.ts";
-import type { System } from "./system.ts";
+import type { OperatingSystem } from "./system.ts";
 
 /**
  * The entry limit of one AppendEntries. A batch is large enough to make good use of an fsync on a fast disk, and small
@@ -41,11 +41,11 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
 export function engineParts(
-  { options: { config, id }, log, metrics, addresses, authenticator, system }: MemberProcess,
+  { options: { config, id }, log, metrics, addresses, authenticator, system }: MemberComponents,
   { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
   onEvent: (event: NodeEvent) => void,
-): EngineParts {
+): EngineDependencies {
   const { clock, timeOfDay } = system;
   const logLowBandwidth = createSlowLinkLogger(
     system,
@@ -53,8 +53,8 @@ export function engineParts(
     "large writes and snapshots take long",
     "bytesPerSecond",
   );
-  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, onSlowLink: logLowBandwidth };
-  metrics.peers.onSlowLink = createSlowLinkLogger(system, log, "its answers come late", "roundTripMs");
+  const links: LinkObserver = { trafficOf: metrics.peerMetrics.trafficOf, onSlowLink: logLowBandwidth };
+  metrics.peerMetrics.onSlowLink = createSlowLinkLogger(system, log, "its answers come late", "roundTripMs");
   return {
     config,
     raftOptions: raftOptions(system, config, id),
@@ -63,12 +63,12 @@ export function engineParts(
     corruptCheckMs: config.corruptCheckMs,
     snapshots: {
       ...config.snapshot,
-      chunkBytes: MAX_CHUNK_BYTES,
+      chunkBytes: MAX_LEGACY_OR_BACKUP_CHUNK_BYTES,
       checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
     },
     clock,
     timeOfDay,
-    transport: metrics.peers.instrument(
+    transport: metrics.peerMetrics.instrument(
       new PeerTransport(
         identity.clusterId,
         (member) => addresses.dialAddress(member),
@@ -81,8 +81,8 @@ export function engineParts(
     diskSpace,
     reserve,
     recovered,
-    machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => clock.nowMs() }),
-    meter: metrics.work,
+    machine: new KvStateMachine(undefined, { ...DEFAULT_STORE_TUNING, nowMs: () => clock.nowMs() }),
+    meter: metrics.engineMetrics,
     createLeaderLink: (node) =>
       new GrpcLeaderLink(
         identity.clusterId,
@@ -92,9 +92,9 @@ export function engineParts(
       ),
     routerId: system.newRouterId(),
     routingOf: (parts) =>
-      routingWithOldLeaders(
+      createLegacyCompatibleRouting(
         parts,
-        oldLeaderConnector(authenticator, createAddressLookup(parts.node, addresses)),
+        createLegacyLeaderConnector(authenticator, createAddressLookup(parts.node, addresses)),
       ),
     onEvent: (event) => {
       metrics.recordNodeEvent(event);
@@ -106,16 +106,16 @@ export function engineParts(
 }
 
 /** Returns a function that maps a member id to the "host:port" to dial, or to null for an unknown id. */
-function createAddressLookup(node: Node, addresses: Addresses): (id: MemberId) => string | null {
+function createAddressLookup(node: Node, addresses: MemberAddressBook): (id: MemberId) => string | null {
   return (id) => {
-    const member = memberOf(node.status().configuration, id);
+    const member = findMemberById(node.status().configuration, id);
     return member === null ? null : addresses.dialAddress(member);
   };
 }
 
 /** Returns a function that logs a slow link, at most every ten minutes for each member. */
 function createSlowLinkLogger(
-  { clock }: System,
+  { clock }: OperatingSystem,
   log: Logger,
   effect: string,
   field: string,
@@ -128,7 +128,7 @@ function createSlowLinkLogger(
   };
 }
 
-function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftOptions {
+function raftOptions({ randomInt }: OperatingSystem, config: Config, id: MemberId): RaftOptions {
   const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = config.raft;
   return {
     id,
@@ -140,7 +140,7 @@ function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftO
     maxBatchBytes: MAX_BYTES_PER_APPEND,
     maxInflight: MAX_INFLIGHT_APPENDS,
     pipelinesOnlyFullBatches: true,
-    maxCommittedPerBatch: MAX_ENTRIES_PER_APPLY_BATCH,
+    maxEntriesPerApplyBatch: MAX_ENTRIES_PER_APPLY_BATCH,
     windowBytes: IN_MEMORY_LOG_BYTES,
     randomInt,
   };

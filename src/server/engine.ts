@@ -5,7 +5,7 @@
 import type { Config } from "../base/config/config.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { NodeDependencies } from "../engine/node/node-parts.ts";
-import { Capacity } from "../engine/node/maintenance/capacity.ts";
+import { StoreCapacity } from "../engine/node/maintenance/capacity.ts";
 import { Compactor } from "../engine/node/maintenance/compactor.ts";
 import { Node } from "../engine/node/node.ts";
 import type { RoutingDependencies } from "../routing/write-routing.ts";
@@ -14,7 +14,7 @@ import { createRouting, type Routing } from "../routing/routing.ts";
 /** How long a write that exceeds the storage quota waits for the NOSPACE alarm to be committed. */
 const ALARM_COMMIT_TIMEOUT_MS = 2000;
 
-export interface EngineParts extends Omit<NodeDependencies, "history" | "onApplied"> {
+export interface EngineDependencies extends Omit<NodeDependencies, "history" | "onApplied"> {
   readonly config: Pick<Config, "history" | "retention" | "space">;
   /** Returns the connection to whichever member leads. */
   readonly createLeaderLink: (node: Node) => RoutingDependencies["link"];
@@ -26,7 +26,7 @@ export interface EngineParts extends Omit<NodeDependencies, "history" | "onAppli
 export interface Engine {
   readonly node: Node;
   readonly machine: KvStateMachine;
-  readonly capacity: Capacity;
+  readonly capacity: StoreCapacity;
   readonly routing: Routing;
   /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
   readonly addAppliedListener: (listener: () => void) => void;
@@ -40,11 +40,11 @@ export function createEngine({
   routerId,
   routingOf = createRouting,
   ...parts
-}: EngineParts): Engine {
+}: EngineDependencies): Engine {
   const { machine, clock, limits, raftOptions } = parts;
-  const capacity = new Capacity(raftOptions.id, machine, config, {
+  const capacity = new StoreCapacity(raftOptions.id, machine, config, {
     propose: (command): Promise<unknown> =>
-      routing.writes.write(command, {
+      routing.writeRouting.write(command, {
         deadlineMs: clock.nowMs() + ALARM_COMMIT_TIMEOUT_MS,
         hasPermission: () => true,
       }),

@@ -5,12 +5,12 @@ import { logFileBytesForSmallDisk } from "../engine/node/maintenance/disk-policy
 import { DiskSpace } from "../engine/node/maintenance/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { DiskReserve } from "../engine/storage/fs/reserve.ts";
-import { serverPaths, LISTED_BY_OTHER_CLUSTER_FILE, END_MARK_FILE } from "../engine/storage/server-files.ts";
+import { serverPaths, ADDRESS_CONFLICT_MARKER_FILE, END_MARK_FILE } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { RecoveredStorage } from "../engine/storage/storage.ts";
 import { ForcedStartMarker } from "./lifecycle/facts/force-mark.ts";
 import { loadStartupAuthState } from "./lifecycle/steps/saved-users.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
 import {
   directoryBoundFileSystem,
@@ -20,10 +20,10 @@ import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
-import { rebuildIfDamaged, replaceRetiredFiles } from "./lifecycle/steps/rebuilding.ts";
+import { rebuildIfDamaged, replaceFilesOfEarlierIncarnation } from "./lifecycle/steps/rebuilding.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
+import { recoverIfFilesWereCopied } from "./lifecycle/steps/copied-member.ts";
 import type { FilesCondition } from "./lifecycle/model/facts.ts";
 
 export interface MemberFiles extends Pick<
@@ -43,8 +43,8 @@ export interface MemberFiles extends Pick<
  * with RaftKvError: "failedPrecondition" or "corruption" when the
  * files cannot be used, and "io" when one cannot be opened.
  */
-export async function openFiles(
-  server: MemberProcess,
+export async function openMemberFiles(
+  server: MemberComponents,
   condition: FilesCondition,
   onWaiting: () => void,
 ): Promise<MemberFiles> {
@@ -52,7 +52,9 @@ export async function openFiles(
   const { id, stateDirectory, peerListenOptions } = options;
   const files = serverPaths(stateDirectory, id);
   const plainFs = system.createFileSystem((path) =>
-    path.endsWith(END_MARK_FILE) ? null : fsyncMonitor.wrapMeter(path, metrics.work.meterForFile(path)),
+    path.endsWith(END_MARK_FILE)
+      ? null
+      : fsyncMonitor.wrapMeter(path, metrics.engineMetrics.meterForFile(path)),
   );
   const fs = directoryBoundFileSystem(plainFs, [stateDirectory, files.directory]);
   const reserve = new DiskReserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
@@ -66,13 +68,13 @@ export async function openFiles(
     process: server,
     onWaiting,
   };
-  metrics.repairs.restoreRebuildCount(await countRebuilds(fs, files));
+  metrics.repairs.setRebuildCount(await countRebuilds(fs, files));
   const isRetired = condition === "retired";
   if (isRetired) {
-    await replaceRetiredFiles(damaged);
-    server.incidents.recordIgnoredRestore("retired");
+    await replaceFilesOfEarlierIncarnation(damaged);
+    server.incidents.recordRestoreWithoutEffect("retired");
   }
-  const isCopy = !isRetired && (await startFromCopy(damaged));
+  const isCopy = !isRetired && (await recoverIfFilesWereCopied(damaged));
   if (condition === "damaged") await rebuildIfDamaged(damaged);
   await unmarkDamaged(fs, files);
   // Most damage shows only when the files are opened.
@@ -80,12 +82,12 @@ export async function openFiles(
     if (!(error instanceof RaftKvError) || isRetired || !(await rebuildIfDamaged(damaged))) throw error;
     return openStorageFiles(server, fs, reserve);
   });
-  logRecovered(server.log, opened.recovered, isCopy);
+  reportRecoveredStorage(server.log, opened.recovered, isCopy);
   return opened;
 }
 
 async function openStorageFiles(
-  server: MemberProcess,
+  server: MemberComponents,
   fs: DirectoryBoundFileSystem,
   reserve: DiskReserve,
 ): Promise<MemberFiles> {
@@ -101,8 +103,8 @@ async function openStorageFiles(
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
   if (intent.kind === "automatic" || intent.forceNewCluster === null) await mark.clear();
   server.incidents.forcedStartMarkerPath =
-    [new ForcedStartMarker(fs, stateDirectory, "frontend"), mark].find(({ isSet }) => isSet)?.path ?? "";
-  const claimed = `${serverPaths(stateDirectory, id).directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`;
+    [new ForcedStartMarker(fs, stateDirectory, "frontend"), mark].find(({ exists }) => exists)?.path ?? "";
+  const claimed = `${serverPaths(stateDirectory, id).directory}/${ADDRESS_CONFLICT_MARKER_FILE}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
   const saved = await loadStartupAuthState(server, reserve.wrapFileSystem(fs), recovered);
@@ -123,20 +125,20 @@ async function openStorageFiles(
 }
 
 /** Creates the shared secret. A failure, as on a full disk, is only logged, because the server can serve without it. */
-function createSecret({ system, log, secretPath }: MemberProcess): void {
+function createSecret({ system, log, secretPath }: MemberComponents): void {
   try {
-    system.secretFile.create(secretPath);
+    system.secretFileOperations.create(secretPath);
   } catch (error) {
     log.warn("servers and commands on this machine cannot prove that they belong to the cluster", { error });
   }
 }
 
-function logRecovered(
+function reportRecoveredStorage(
   log: Logger,
-  { identity, hardState, snapshot, log: found, repairMessages }: RecoveredStorage,
+  { identity, hardState, snapshot, log: found, descriptionsOfRepairs }: RecoveredStorage,
   isCopy: boolean,
 ): void {
-  for (const repair of repairMessages) log.warn("repaired", { repair }, "repaired");
+  for (const repair of descriptionsOfRepairs) log.warn("repaired", { repair }, "repaired");
   log.info("recovered", {
     ...hardState,
     snapshotIndex: snapshot?.info.position.index ?? 0,

@@ -14,7 +14,7 @@ import { MAX_REVERSE_CONNECTIONS, type PeerUrls } from "../net/peer-urls.ts";
 import { announceNewPeerUrl } from "./membership/moved-member.ts";
 import { msUntilNextPoll, type Clock } from "../base/clock.ts";
 
-const CONNECTION_REFILL_INTERVAL_MS = 100;
+const REVERSE_CONNECTION_CHECK_MS = 100;
 /**
  * How long an https member keeps an unused connection open for an http peer to call back on. It then opens a new one,
  * because an idle connection does not detect a reboot of the peer's machine.
@@ -27,7 +27,7 @@ interface LocalMemberContext {
   readonly clusterId: string;
   readonly members: Members;
   /** This member's peer port. */
-  readonly port: number;
+  readonly peerPort: number;
   readonly isTls: boolean;
   readonly authenticator: Authenticator;
   readonly serveConnection: (connection: ByteStream) => void;
@@ -39,16 +39,16 @@ interface LocalMemberContext {
  * Makes peer calls use the members' listed URLs, until `stop` is aborted. In a cluster with both schemes, https members
  * open connections on which http members can call back. Does nothing without etcd's flags.
  */
-export function useListedPeerUrls(member: LocalMemberContext, stop: AbortSignal): void {
-  const { urls } = member.authenticator.dialer;
-  if (urls === null) return;
-  urls.members = () => member.members.listWithPeerUrls();
-  void announceNewPeerUrl(member.clock, member.authenticator, urls, member.id, member.clusterId, stop);
+export function dialPeersAtAdvertisedUrls(member: LocalMemberContext, stop: AbortSignal): void {
+  const { peerUrls } = member.authenticator.dialer;
+  if (peerUrls === null) return;
+  peerUrls.members = () => member.members.listWithPeerUrls();
+  void announceNewPeerUrl(member.clock, member.authenticator, peerUrls, member.id, member.clusterId, stop);
   if (!member.isTls)
-    acceptReverseConnections(member.port, (offer, text) =>
-      acceptReverseConnection(urls, member, offer, text),
+    acceptReverseConnections(member.peerPort, (offer, text) =>
+      acceptReverseConnection(peerUrls, member, offer, text),
     );
-  else maintainReverseConnections(urls, member, stop);
+  else maintainReverseConnections(peerUrls, member, stop);
 }
 
 function acceptReverseConnection(
@@ -60,7 +60,7 @@ function acceptReverseConnection(
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
     !member.requiresClusterSecret() ||
-    member.authenticator.secretProofs.verifyProof(proof, offer.localAddress ?? "", member.port);
+    member.authenticator.clusterSecretProofs.verifyProof(proof, offer.localAddress ?? "", member.peerPort);
   if (isAllowed && clusterId === member.clusterId) urls.addReverseConnection(Number(id), offer);
   else offer.destroy();
 }
@@ -79,7 +79,7 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
     const connection = openReverseConnection(
       address,
       ip,
-      `${member.clusterId} ${member.id} ${member.authenticator.secretProofs.proofFor(address) ?? ""}`,
+      `${member.clusterId} ${member.id} ${member.authenticator.clusterSecretProofs.proofFor(address) ?? ""}`,
     );
     const withdraw = (): void => {
       expiry.cancel();
@@ -114,8 +114,8 @@ function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, 
     }
     const delayMs =
       targets.size === 0
-        ? msUntilNextPoll(member.clock, 10 * CONNECTION_REFILL_INTERVAL_MS)
-        : CONNECTION_REFILL_INTERVAL_MS;
+        ? msUntilNextPoll(member.clock, 10 * REVERSE_CONNECTION_CHECK_MS)
+        : REVERSE_CONNECTION_CHECK_MS;
     timer = member.clock.setTimer(delayMs, refill);
   };
   let timer = member.clock.setTimer(0, refill);

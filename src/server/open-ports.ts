@@ -9,15 +9,15 @@
  * As in etcd, a client's call is queued until the member is ready, and is authorized only then.
  */
 import { RpcServer, type GrpcListener, type RpcServerOptions } from "../api/rpc-server.ts";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { MULTIPLEXED_HEADER } from "../net/grpc/multiplexing.ts";
 import { DeferredCall } from "../net/grpc/server/held-call.ts";
 import type { CallHandler, Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { findAuthorizedMethod, type GrpcServerOptions } from "../net/grpc/server/server.ts";
-import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import type { ClientGate } from "./client-gate.ts";
-import type { System } from "./system.ts";
+import type { OperatingSystem } from "./system.ts";
 
 /**
  * The longest that a call at a client port is queued while the member starts. A limit is needed because an HTTP/1
@@ -35,7 +35,7 @@ const PEER_PORT_MAX_QUEUE_MS = 2000;
  */
 const MAX_TIMEOUT_FRACTION_IN_QUEUE = 0.8;
 
-const CLIENT_RPC_PATHS = methodPathsWhere(({ isNative, service, name }) =>
+const RPC_PATHS_QUEUED_UNTIL_READY = methodPathsWhere(({ isNative, service, name }) =>
   isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
 );
 
@@ -46,11 +46,11 @@ interface ListenAddress {
   readonly port: number;
 }
 
-export class OpenPorts {
-  readonly #system: System;
+export class ListeningPorts {
+  readonly #system: OperatingSystem;
   readonly #ports = new Map<string, ListeningPort>();
 
-  constructor(system: System) {
+  constructor(system: OperatingSystem) {
     this.#system = system;
   }
 
@@ -63,7 +63,7 @@ export class OpenPorts {
    * Returns the peer or client port with index `position`, and creates it if necessary. Ports are not keyed by port
    * number, because several may be configured as port 0.
    */
-  portAt(kind: "peer" | "client", position: number): ListeningPort {
+  getOrCreatePort(kind: "peer" | "client", position: number): ListeningPort {
     return this.#ports.getOrInsertComputed(
       `${kind} ${position}`,
       () => new ListeningPort(this.#system, kind === "client"),
@@ -84,8 +84,8 @@ export class OpenPorts {
 
 export class ListeningPort {
   /** The queue that schedules this port's connections and calls. */
-  readonly callQueue: TurnQueue;
-  readonly #system: System;
+  readonly callQueue: FairScheduler;
+  readonly #system: OperatingSystem;
   readonly #isForClients: boolean;
   readonly #optionsByServer = new WeakMap<RpcServer, GrpcServerOptions>();
   /** The calls that are queued until the member is ready, each as a function that resumes it. */
@@ -96,9 +96,9 @@ export class ListeningPort {
   #grpcListener: GrpcListener | null = null;
   #boundPort: Promise<number> | null = null;
 
-  constructor(system: System, isForClients: boolean) {
+  constructor(system: OperatingSystem, isForClients: boolean) {
     this.#system = system;
-    this.callQueue = system.newTurnQueue();
+    this.callQueue = system.newFairScheduler();
     this.#isForClients = isForClients;
   }
 
@@ -110,19 +110,20 @@ export class ListeningPort {
   newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
     const shared: GrpcListener = {
       serve: (connection) => this.#grpcListener?.serve(connection),
-      listen: (hosts, port) => defined(this.#grpcListener, "the port has a server").listen(hosts, port),
+      listen: (hosts, port) =>
+        requireDefined(this.#grpcListener, "the port has a server").listen(hosts, port),
       drain: async (streamsMs, unaryMs) => this.#grpcListener?.drain(streamsMs, unaryMs),
       close: async (graceMs) => this.#grpcListener?.close(graceMs),
     };
     const given: GrpcServerOptions[] = [];
     const transport = (grpcOptions: GrpcServerOptions): GrpcListener => {
       given.push(
-        gate === null ? grpcOptions : { ...grpcOptions, methods: gate.makeMethodsDelayable(grpcOptions) },
+        gate === null ? grpcOptions : { ...grpcOptions, methods: gate.wrapMethodsToWaitAtGate(grpcOptions) },
       );
       return shared;
     };
     const server = new RpcServer({ ...options, queue: this.callQueue, transport });
-    this.#optionsByServer.set(server, defined(given[0], "a server creates its transport"));
+    this.#optionsByServer.set(server, requireDefined(given[0], "a server creates its transport"));
     return server;
   }
 
@@ -135,7 +136,7 @@ export class ListeningPort {
     { hosts, port }: ListenAddress,
     stage: Exclude<StartupStage, "ready">,
   ): Promise<number> {
-    const options = defined(this.#optionsByServer.get(server), "the server was made for this port");
+    const options = requireDefined(this.#optionsByServer.get(server), "the server was made for this port");
     this.#currentServer = { server, options };
     if (stage === "waiting" || this.isQueueingCalls) this.#stage = stage;
     if (stage === "starting") this.#servicesReady.resolve();
@@ -157,7 +158,7 @@ export class ListeningPort {
   }
 
   get #options(): GrpcServerOptions {
-    return defined(this.#currentServer, "the port has a server").options;
+    return requireDefined(this.#currentServer, "the port has a server").options;
   }
 
   /** Returns options that pass each request to the current server. */
@@ -175,7 +176,8 @@ export class ListeningPort {
       observe: (path, call) =>
         this.#shouldQueue(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
       authorize: (call, path) => {
-        if (!this.isQueueingCalls || !CLIENT_RPC_PATHS.has(path)) this.#options.authorize?.(call, path);
+        if (!this.isQueueingCalls || !RPC_PATHS_QUEUED_UNTIL_READY.has(path))
+          this.#options.authorize?.(call, path);
       },
     };
   }
@@ -195,7 +197,8 @@ export class ListeningPort {
   #shouldQueue(call: ServerCall, path: string): boolean {
     if (!this.isQueueingCalls) return false;
     return (
-      CLIENT_RPC_PATHS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null)
+      RPC_PATHS_QUEUED_UNTIL_READY.has(path) ||
+      (this.#stage === "waiting" && call.header(MULTIPLEXED_HEADER) !== null)
     );
   }
 
@@ -214,7 +217,9 @@ export class ListeningPort {
       limitMs,
       Math.floor((call.remainingMs ?? Infinity) * MAX_TIMEOUT_FRACTION_IN_QUEUE),
     );
-    const timer = CLIENT_RPC_PATHS.has(path) ? this.#system.clock.setTimer(holdMs, release) : null;
+    const timer = RPC_PATHS_QUEUED_UNTIL_READY.has(path)
+      ? this.#system.clock.setTimer(holdMs, release)
+      : null;
     this.#queuedCalls.add(release);
     return held;
   }

@@ -12,7 +12,7 @@ import type { ByteString } from "../base/byte-string.ts";
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { Addresses } from "../net/member-addresses.ts";
+import type { MemberAddressBook } from "../net/member-addresses.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
@@ -22,15 +22,15 @@ import type { PublishedAttributes } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
-import { OS_SYSTEM, type System } from "./system.ts";
-import type { OpenPorts } from "./open-ports.ts";
+import { REAL_OPERATING_SYSTEM, type OperatingSystem } from "./system.ts";
+import type { ListeningPorts } from "./open-ports.ts";
 import type { PortPolicy } from "./port-guard.ts";
 import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
-import type { Audit } from "../api/journal/audit.ts";
+import type { ClientActionAuditor } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
 import type { ClientGate } from "./client-gate.ts";
-import type { Incidents } from "./recording/incidents.ts";
+import type { IncidentTracker } from "./recording/incidents.ts";
 import type { IncomingClusterCalls } from "./lifecycle/facts/callers.ts";
 import { type Intent, EXISTING_FILES_ONLY_INTENT } from "./lifecycle/model/intent.ts";
 
@@ -40,7 +40,7 @@ export interface PendingEtcdConversion extends ConvertedMembers {
 }
 
 /** The options that have no default. */
-interface RequiredOptions {
+interface RequiredServerOptions {
   /** The configured timeouts, limits and sizes. */
   readonly config: Config;
   readonly id: MemberId;
@@ -56,16 +56,16 @@ interface RequiredOptions {
   readonly stop: AbortSignal;
 }
 
-interface OptionsWithDefaults extends PortPolicy {
+interface ServerOptionsThatHaveDefaults extends PortPolicy {
   /** Whether the flags allow the member to bootstrap, join, rejoin or force a cluster. */
   readonly intent: Intent;
   /** etcd's files in the data directory, which are converted before the member starts. null if there are none. */
-  readonly conversion: PendingEtcdConversion | null;
+  readonly pendingEtcdConversion: PendingEtcdConversion | null;
   /** Whether --restore was given, even if the member ends up not restoring anything. */
   readonly hasRestoreFlag: boolean;
   /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
   readonly hasEtcdFlags: boolean;
-  readonly system: System;
+  readonly system: OperatingSystem;
   /** The ports for clients and metrics, in addition to the peer port. */
   readonly clientPorts: readonly ClientPort[];
   /** The allowed Origin and Host headers of HTTP requests. */
@@ -96,25 +96,25 @@ interface OptionsWithDefaults extends PortPolicy {
   /** Whether the client ports refuse calls while authentication is disabled. */
   readonly requiresAuth: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */
-  readonly awaitsStandby: boolean;
+  readonly waitsToBecomeStandby: boolean;
   /** Whether etcd's API is also served as JSON. */
   readonly servesJson: boolean;
   /** How often idle watches get a progress notification; undefined: the default of the watch service. */
   readonly watchProgressIntervalMs: number | undefined;
 }
 
-export interface ServerOptions extends RequiredOptions, OptionsWithDefaults {}
+export interface ServerOptions extends RequiredServerOptions, ServerOptionsThatHaveDefaults {}
 
 /** The server options without the member id, for use before the id is read from disk or obtained from the cluster. */
-export type MemberOptions = Omit<ServerOptions, "id">;
+export type ServerOptionsWithoutId = Omit<ServerOptions, "id">;
 
 /** The process-wide components that all stages of a start share. */
-export interface MemberProcess {
-  readonly system: System;
+export interface MemberComponents {
+  readonly system: OperatingSystem;
   readonly options: ServerOptions;
-  readonly openPorts: OpenPorts;
+  readonly openPorts: ListeningPorts;
   readonly incomingClusterCalls: IncomingClusterCalls;
-  readonly gate: ClientGate;
+  readonly clientGate: ClientGate;
   /** Settles when the member has ended. */
   readonly ended: PromiseWithResolvers<void>;
   /** A random id that distinguishes this process from another one running as the same member. */
@@ -124,20 +124,20 @@ export interface MemberProcess {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly journal: Journal;
-  readonly audit: Audit;
-  readonly incidents: Incidents;
+  readonly audit: ClientActionAuditor;
+  readonly incidents: IncidentTracker;
   readonly fsyncMonitor: FsyncMonitor;
   readonly certificateMonitor: CertificateExpiryMonitor;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
   readonly authenticator: Authenticator;
   /** The absolute path of the shared secret's file. */
   readonly secretPath: string;
 }
 
-export const DEFAULT_OPTIONS: OptionsWithDefaults = {
-  system: OS_SYSTEM,
+export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
+  system: REAL_OPERATING_SYSTEM,
   intent: EXISTING_FILES_ONLY_INTENT,
-  conversion: null,
+  pendingEtcdConversion: null,
   hasRestoreFlag: false,
   hasEtcdFlags: false,
   clientPorts: [],
@@ -157,7 +157,7 @@ export const DEFAULT_OPTIONS: OptionsWithDefaults = {
   bcryptCost: DEFAULT_BCRYPT_COST,
   rootPassword: null,
   requiresAuth: false,
-  awaitsStandby: false,
+  waitsToBecomeStandby: false,
   servesJson: true,
   watchProgressIntervalMs: undefined,
 };

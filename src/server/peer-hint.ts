@@ -3,12 +3,12 @@ import { dirname } from "node:path";
 import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, type Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { PEER_HINT_FILE, serverPaths } from "../engine/storage/server-files.ts";
+import { LAST_KNOWN_PEERS_FILE, serverPaths } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 
 const ADDRESS_POLL_MS = 1000;
 
@@ -30,7 +30,7 @@ export class PeerAddressFile {
 
   constructor(fs: FileSystem, directory: string, clusterId: string) {
     this.#fs = fs;
-    this.#path = `${directory}/${PEER_HINT_FILE}`;
+    this.#path = `${directory}/${LAST_KNOWN_PEERS_FILE}`;
     this.#clusterId = clusterId;
   }
 
@@ -72,15 +72,18 @@ async function readSavedAddresses(
 }
 
 /** Gives the saved IP addresses to the resolver. */
-export async function loadSavedAddresses({ options, system }: MemberProcess): Promise<void> {
+export async function seedDnsCacheFromSavedIps({ options, system }: MemberComponents): Promise<void> {
   const { directory } = serverPaths(options.stateDirectory, options.id);
-  const { ips = {} } = await readSavedAddresses(system.createFileSystem(), `${directory}/${PEER_HINT_FILE}`);
+  const { ips = {} } = await readSavedAddresses(
+    system.createFileSystem(),
+    `${directory}/${LAST_KNOWN_PEERS_FILE}`,
+  );
   for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.seedCache(host, ip);
 }
 
 /** Keeps the file of peer addresses up to date until `stop` is aborted. */
 export function maintainPeerAddressFile(
-  { options: { id, stateDirectory, dialer }, addresses, system }: MemberProcess,
+  { options: { id, stateDirectory, dialer }, addresses, system }: MemberComponents,
   { fs, identity }: { readonly fs: FileSystem; readonly identity: ServerIdentity },
   node: Pick<Node, "status">,
   stop: AbortSignal,
@@ -90,7 +93,7 @@ export function maintainPeerAddressFile(
     const { host } = splitAddress(address);
     // Sort the IP addresses. Name servers rotate their records, which would otherwise rewrite the file again and again.
     const ip = dialer.lastKnownIp(address) ?? resolver.cachedAddresses(host).toSorted()[0];
-    return ip === undefined || resolver.isAddress(host) ? [] : [[host, ip]];
+    return ip === undefined || resolver.needsNoLookup(host) ? [] : [[host, ip]];
   };
   const hintNow = (): SavedPeerAddresses => {
     const { configuration } = node.status();

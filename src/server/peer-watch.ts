@@ -2,30 +2,30 @@
 import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerDialFailure } from "../net/dialing/outcome.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
-import { callMemberOnce, probe } from "../net/probe.ts";
+import { callMemberOnce, probeMember } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 
 const PEER_POLL_INTERVAL_MS = 500;
 /** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
 const LEADERLESS_POLL_MS = 50;
-const ANNOUNCE_TIMEOUT_MS = 2000;
+const ANNOUNCE_OWN_IP_TIMEOUT_MS = 2000;
 /**
  * The timeout for checking that no duplicate of this member runs at its old IP address, before it announces the new
  * one. The timeout is short, because the old address may never respond.
  */
-const DUPLICATE_PROBE_TIMEOUT_MS = 200;
+const DUPLICATE_MEMBER_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
 const DNS_RETRY_INTERVAL_MS = 15_000;
 /** How long DNS must work before its recovery is logged, so that a slow name server does not flood the log. */
 const DNS_RECOVERY_LOG_DELAY_MS = 30_000;
 
 /** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
-const LOG_DELAY_MS_BY_CAUSE: Readonly<Record<PeerDialFailure["cause"], number>> = {
+const LOGGING_DELAY_MS_BY_FAILURE_CAUSE: Readonly<Record<PeerDialFailure["cause"], number>> = {
   noAddress: 1000,
   wrongMember: 1000,
   tls: 1000,
@@ -33,24 +33,24 @@ const LOG_DELAY_MS_BY_CAUSE: Readonly<Record<PeerDialFailure["cause"], number>> 
   silent: 10_000,
 };
 
-type DialDependencies = Pick<MemberProcess, "authenticator" | "addresses">;
-type PeerWatchDependencies = DialDependencies & Pick<MemberProcess, "log" | "processId">;
+type DialDependencies = Pick<MemberComponents, "authenticator" | "addresses">;
+type PeerConnectionMonitorDependencies = DialDependencies & Pick<MemberComponents, "log" | "processId">;
 
 interface PeerObservation {
   failingSinceMs: number | null;
   /** The failure causes logged since the peer last answered. */
-  readonly loggedCauses: Set<string>;
+  readonly loggedFailureCauses: Set<string>;
   /** When the DNS lookup of the peer last failed and was last retried. null unless a DNS failure is being reported. */
   dnsFailure: { failedAtMs: number; retriedAtMs: number } | null;
   /**
    * The connection to the peer that was open when this member last announced its own IP address. A new connection
    * triggers a new announcement.
    */
-  lastAnnouncedConnection: object | null;
+  connectionAtLastIpAnnouncement: object | null;
 }
 
 /** Returns the other members that this one cannot connect to. */
-export function peerFailures(
+export function listPeerDialFailures(
   { authenticator, addresses }: DialDependencies,
   node: Pick<Node, "status">,
 ): ServerStatus["peerFailures"] {
@@ -62,13 +62,13 @@ export function peerFailures(
   });
 }
 
-export class PeerWatch {
-  readonly #dependencies: PeerWatchDependencies;
+export class PeerConnectionMonitor {
+  readonly #dependencies: PeerConnectionMonitorDependencies;
   readonly #node: Pick<Node, "status">;
   readonly #clusterId: string;
   readonly #peerObservations = new Map<MemberId, PeerObservation>();
 
-  constructor(server: PeerWatchDependencies, node: Pick<Node, "status">, clusterId: string) {
+  constructor(server: PeerConnectionMonitorDependencies, node: Pick<Node, "status">, clusterId: string) {
     this.#dependencies = server;
     this.#node = node;
     this.#clusterId = clusterId;
@@ -92,14 +92,14 @@ export class PeerWatch {
       authenticator.dialer.network.peers.getByAddress(address) ?? {};
     const seen = this.#peerObservations.getOrInsertComputed(member.id, () => ({
       failingSinceMs: null,
-      loggedCauses: new Set(),
+      loggedFailureCauses: new Set(),
       dnsFailure: null,
-      lastAnnouncedConnection: null,
+      connectionAtLastIpAnnouncement: null,
     }));
     this.#reportFailure(member.id, address, lastDialFailure, seen);
     this.#reportDnsFailures(member.id, splitAddress(address).host, seen);
-    if (lastDialFailure !== null || lastVerifiedDial === seen.lastAnnouncedConnection) return;
-    seen.lastAnnouncedConnection = lastVerifiedDial;
+    if (lastDialFailure !== null || lastVerifiedDial === seen.connectionAtLastIpAnnouncement) return;
+    seen.connectionAtLastIpAnnouncement = lastVerifiedDial;
     void this.#announceOwnIp(address);
   }
 
@@ -111,16 +111,20 @@ export class PeerWatch {
   ): void {
     const { authenticator, log } = this.#dependencies;
     if (failure === null) {
-      if (seen.loggedCauses.size > 0) log.info("connected to a member again", { to, address });
-      seen.loggedCauses.clear();
+      if (seen.loggedFailureCauses.size > 0) log.info("connected to a member again", { to, address });
+      seen.loggedFailureCauses.clear();
       seen.failingSinceMs = null;
       return;
     }
     const { cause, detail } = failure;
     const nowMs = authenticator.dialer.network.clock.nowMs();
     seen.failingSinceMs ??= nowMs;
-    if (seen.loggedCauses.has(cause) || nowMs - seen.failingSinceMs < LOG_DELAY_MS_BY_CAUSE[cause]) return;
-    seen.loggedCauses.add(cause);
+    if (
+      seen.loggedFailureCauses.has(cause) ||
+      nowMs - seen.failingSinceMs < LOGGING_DELAY_MS_BY_FAILURE_CAUSE[cause]
+    )
+      return;
+    seen.loggedFailureCauses.add(cause);
     log.warn("cannot connect to a member", { to, address, cause, detail });
   }
 
@@ -153,15 +157,19 @@ export class PeerWatch {
     const { authenticator, addresses, processId } = this.#dependencies;
     const { dialer, privilegedDialer } = authenticator;
     const { id, configuration } = this.#node.status();
-    const self = memberOf(configuration, id);
+    const self = findMemberById(configuration, id);
     const own = self && addresses.advertisedAddress(self);
-    if (own === null || dialer.network.resolver.isAddress(splitAddress(own).host)) return;
+    if (own === null || dialer.network.resolver.needsNoLookup(splitAddress(own).host)) return;
     const clusterId = this.#clusterId;
-    const listed = await probe(dialer, own, id, clusterId, DUPLICATE_PROBE_TIMEOUT_MS);
+    const listed = await probeMember(dialer, own, id, clusterId, DUPLICATE_MEMBER_PROBE_TIMEOUT_MS);
     if (listed.kind === "answered" && listed.status.processId !== processId) return;
-    await callMemberOnce(privilegedDialer, address, "Announce", { clusterId, id }, ANNOUNCE_TIMEOUT_MS).catch(
-      nullIfRaftKvError,
-    );
+    await callMemberOnce(
+      privilegedDialer,
+      address,
+      "Announce",
+      { clusterId, id },
+      ANNOUNCE_OWN_IP_TIMEOUT_MS,
+    ).catch(nullIfRaftKvError);
   }
 }
 

@@ -7,7 +7,7 @@ import { FIRST_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { reconcileWithPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-directory.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { OS_SYSTEM } from "./system.ts";
+import { REAL_OPERATING_SYSTEM } from "./system.ts";
 
 /**
  * Sets the server's files aside if etcd's `member` directory was removed. Restores the files if that directory was put
@@ -18,22 +18,22 @@ export async function reconcileWithEtcdMemberDir(
   directory: string,
   needsData: boolean,
 ): Promise<void> {
-  const { setAsideDirectory, restoredFromDirectory } = await reconcileWithPlaceholderDb(
+  const { directoryOfSetAsideFiles, originOfRestoredFiles } = await reconcileWithPlaceholderDb(
     fs,
     directory,
     newShortRandomId(),
     needsData,
   );
   const log = createLogger("server");
-  if (setAsideDirectory !== null) {
+  if (directoryOfSetAsideFiles !== null) {
     const how =
       'To get the data again, put the old "member" back, or see "Runbooks" in the manual. To free its disk space, delete the directory in setAside';
     log.warn(`"member" was deleted or replaced, so the data of this member is set aside. ${how}`, {
-      setAside: setAsideDirectory,
+      setAside: directoryOfSetAsideFiles,
     });
   }
-  if (restoredFromDirectory !== null)
-    log.warn('"member" was put back, and so is its data', { from: restoredFromDirectory });
+  if (originOfRestoredFiles !== null)
+    log.warn('"member" was put back, and so is its data', { from: originOfRestoredFiles });
 }
 
 /**
@@ -55,7 +55,7 @@ export class PlaceholderDb {
   }
 
   /** Writes the placeholder once, when the cluster version allows it. Returns null until then. The promise never rejects. */
-  writeOnceIfAllowed(): Promise<void> | null {
+  writeOnceIfClusterVersionAllows(): Promise<void> | null {
     if (this.#writePromise === null && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION)
       this.#writePromise = this.#write();
     return this.#writePromise;
@@ -72,5 +72,5 @@ export class PlaceholderDb {
 }
 
 function newShortRandomId(): string {
-  return OS_SYSTEM.randomId().slice(-12);
+  return REAL_OPERATING_SYSTEM.randomId().slice(-12);
 }

@@ -1,9 +1,9 @@
 /** The access control of a member's ports. It is the same whether the member serves, is being created, or waits for a rebuild. */
 import {
   withoutPeerPrivileges,
-  jsonGatewayOnlyGuard,
+  guardAllowingOnlyJsonGateway,
   type AuthGuard,
-  type GuardOptions,
+  type AuthGuardOptions,
 } from "../auth/guard.ts";
 import { requiresClientCertificates, acceptsOnlyTls, type PortTlsSettings } from "../net/tls.ts";
 
@@ -21,7 +21,7 @@ export interface PortPolicy {
 export function portAccessRules(
   ports: PortTlsSettings,
   { allowsRemotePlaintext, allowsAnonymousAdmin }: PortPolicy,
-): Required<Pick<GuardOptions, "isEncrypted" | "arePeersProven">> {
+): Required<Pick<AuthGuardOptions, "isEncrypted" | "arePeersProven">> {
   return {
     isEncrypted: !allowsAnonymousAdmin && acceptsOnlyTls(ports),
     arePeersProven: requiresClientCertificates(ports) || !allowsRemotePlaintext,
@@ -31,7 +31,7 @@ export function portAccessRules(
 export function clientPortGuard(
   guard: AuthGuard,
   port: { readonly serves: string; readonly grantsPeerRightsToMemberCerts: boolean },
-): Pick<AuthGuard, "check"> {
+): Pick<AuthGuard, "authorizeUnlessDeferred"> {
   const checks = port.grantsPeerRightsToMemberCerts ? guard : withoutPeerPrivileges(guard);
-  return port.serves === "http" ? jsonGatewayOnlyGuard(checks) : checks;
+  return port.serves === "http" ? guardAllowingOnlyJsonGateway(checks) : checks;
 }

@@ -2,13 +2,13 @@
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import type { RpcServer, RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
-import { memberHealthSource, serverHealth } from "../api/http/member-health.ts";
+import { memberHealthSource, collectServerHealth } from "../api/http/member-health.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../api/http/other-sites.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
-import type { Services } from "./services.ts";
-import type { MemberProcess, ClientPort } from "./options.ts";
-import type { ListeningPort, OpenPorts } from "./open-ports.ts";
+import type { ApiComponents } from "./services.ts";
+import type { MemberComponents, ClientPort } from "./options.ts";
+import type { ListeningPort, ListeningPorts } from "./open-ports.ts";
 import { clientPortGuard } from "./port-guard.ts";
 import { RPC } from "../net/methods.ts";
 import { assert } from "../base/assert.ts";
@@ -32,22 +32,22 @@ interface ServedPort {
 export class Ports {
   /** The RPC server on the peer port. */
   readonly peerServer: RpcServer;
-  readonly #openPorts: OpenPorts;
+  readonly #openPorts: ListeningPorts;
   readonly #servedPorts: ServedPort[] = [];
   /** The port number on which each server listens. It differs from the configured number if that is 0. */
   readonly #portNumbers = new Map<RpcServer, number>();
 
-  constructor(process: MemberProcess, files: MemberFiles, engine: Engine, services: Services) {
+  constructor(process: MemberComponents, files: MemberFiles, engine: Engine, services: ApiComponents) {
     const { peerListenOptions, clientPorts } = process.options;
     const { guard, callQueue, keyValueHandlers, frontEnd, etcd } = services;
     const onRefused = throttledConnectionLogger(process.log, "connection refused");
     this.#openPorts = process.openPorts;
     const add = (at: ServedPortOptions, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
-      const open = this.#openPorts.portAt(kind, position);
+      const open = this.#openPorts.getOrCreatePort(kind, position);
       const options: RpcServerOptions = {
         ...at,
-        guard: at.guard && process.gate.wrapGuard(at.guard, kind),
+        guard: at.guard && process.clientGate.wrapGuard(at.guard, kind),
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -56,27 +56,27 @@ export class Ports {
                 ...httpOptions(process, files, engine, services, at),
                 serveGrpc: (connection) => server.serve(connection),
               }),
-        gate: services.rateLimits.gate,
+        gate: services.rateLimitingService.gate,
         access: etcd.access,
         isForClients,
         onRefused,
         onDropped: throttledConnectionLogger(process.log, "connection closed"),
         observe: (path, call) => process.metrics.calls.begin(path, call),
       };
-      const server: RpcServer = open.newServer(options, process.gate);
+      const server: RpcServer = open.newServer(options, process.clientGate);
       this.#servedPorts.push({ server, portOptions: at, listener: open, isForClients });
       if (at.serves === "metrics") return server;
       server.addService("KeyValueStore", keyValueHandlers);
-      server.addService("FrontEnd", frontEnd.handlers);
-      server.addService("Journal", frontEnd.journalHandlers);
-      server.addService("Load", frontEnd.loadHandlers);
-      server.addService("Backup", frontEnd.backupHandlers);
+      server.addService("FrontEnd", frontEnd.handlersOfFrontEndService);
+      server.addService("Journal", frontEnd.handlersOfJournalService);
+      server.addService("Load", frontEnd.handlersOfLoadService);
+      server.addService("Backup", frontEnd.handlersOfBackupService);
       server.addMethods(etcd.methods);
       server.addMethods([
         serveUnary(
           { queue: callQueue },
           RPC.KeyValueStore.ReportRates,
-          services.rateLimits.handleRatesReport,
+          services.rateLimitingService.handleRatesReport,
         ),
       ]);
       return server;
@@ -103,7 +103,7 @@ export class Ports {
   }
 
   /** Logs the address of each port with etcd's exact messages, because other programs search the log for them. */
-  logAddresses(log: Logger): void {
+  logListeningAddresses(log: Logger): void {
     for (const { server, portOptions, isForClients } of this.#servedPorts) {
       const [host = ""] = portOptions.hosts;
       const address = isSocketPath(host)
@@ -135,10 +135,10 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics, certificateMonitor, system, gate, fsyncMonitor, incidents }: MemberProcess,
+  { options, metrics, certificateMonitor, system, clientGate, fsyncMonitor, incidents }: MemberComponents,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
-  { etcd }: Services,
+  { etcd }: ApiComponents,
   { hosts, tls, serves }: ServedPortOptions,
 ): Omit<Parameters<typeof httpService>[0], "serveGrpc"> {
   return {
@@ -147,9 +147,11 @@ function httpOptions(
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
     sites: serves === "metrics" ? EMPTY_SITE_ALLOWLIST : options.siteAllowlist,
-    ...gate.wrapHealth(memberHealthSource(node, () => serverHealth(node, machine, capacity), system.clock)),
+    ...clientGate.wrapHealthToFailWhileClosed(
+      memberHealthSource(node, () => collectServerHealth(node, machine, capacity), system.clock),
+    ),
     metrics: () => [
-      ...metrics.read(node, machine, capacity, etcd, identity),
+      ...metrics.collect(node, machine, capacity, etcd, identity),
       ...certificateMonitor.metrics(),
       ...fsyncMonitor.metrics(),
       ...incidents.metrics(),

@@ -3,21 +3,21 @@ import { nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
 import type { Authenticator } from "../auth/identity.ts";
 import { callMemberOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
-import type { Addresses } from "../net/member-addresses.ts";
+import type { MemberAddressBook } from "../net/member-addresses.ts";
 
-const PUBLISH_RETRY_DELAY_MS = 50;
-const REMOVAL_POLL_MS = 500;
+const PUBLISH_ATTRIBUTES_RETRY_MS = 50;
+const REMOVAL_FROM_CLUSTER_POLL_MS = 500;
 const PEER_RPC_TIMEOUT_MS = 1000;
 
-interface PublishingDependencies {
+interface OwnMembershipDependencies {
   readonly clock: Clock;
   readonly node: Node;
   readonly members: Members;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
   readonly authenticator: Authenticator;
   readonly log: Logger;
   readonly clusterId: string;
@@ -28,12 +28,12 @@ interface PublishingDependencies {
  * shows them. Returns early if `stop` is aborted.
  */
 export async function publishMemberAttributes(
-  membership: PublishingDependencies,
+  membership: OwnMembershipDependencies,
   stop: AbortSignal,
   onReady: () => void,
 ): Promise<void> {
   while (!stop.aborted && !(await publishAttributesIfNeeded(membership)))
-    await pause(membership.clock, PUBLISH_RETRY_DELAY_MS);
+    await pause(membership.clock, PUBLISH_ATTRIBUTES_RETRY_MS);
   if (stop.aborted) return;
   onReady();
   // Programs that start etcd wait for these exact log messages.
@@ -47,19 +47,21 @@ export async function publishMemberAttributes(
  * because no leader contacts a removed member.
  */
 export async function logFirstPeerConnections(
-  membership: PublishingDependencies,
+  membership: OwnMembershipDependencies,
   stop: AbortSignal,
 ): Promise<void> {
   const { node, members, clock, clusterId, log } = membership;
-  for (; !stop.aborted; await pause(clock, REMOVAL_POLL_MS)) {
+  for (; !stop.aborted; await pause(clock, REMOVAL_FROM_CLUSTER_POLL_MS)) {
     const { id, leaderId, configuration } = node.status();
     if (leaderId === null) continue;
     const others = configuration.filter((member) => member.id !== id);
     const statuses = await probeAll(membership, others, clusterId, PEER_RPC_TIMEOUT_MS);
-    const peers = statuses.flatMap((status) => (status && memberOf(status.members, id) ? [status.id] : []));
+    const peers = statuses.flatMap((status) =>
+      status && findMemberById(status.members, id) ? [status.id] : [],
+    );
     for (const peer of peers) {
       log.info("established TCP streaming connection with remote peer", {
-        "remote-peer-id": members.memberIdOf(peer).toString(16),
+        "remote-peer-id": members.toEtcdMemberId(peer).toString(16),
       });
     }
     if (peers.length > 0) return;
@@ -68,11 +70,11 @@ export async function logFirstPeerConnections(
 
 /** Resolves when this server has caught up with a leader, or `stop` is aborted. */
 export async function waitUntilCaughtUp(
-  { node, clock }: PublishingDependencies,
+  { node, clock }: OwnMembershipDependencies,
   stop: AbortSignal,
 ): Promise<void> {
   while (!stop.aborted && (await node.awaitLinearizableRead()).kind !== "ready")
-    await pause(clock, PUBLISH_RETRY_DELAY_MS);
+    await pause(clock, PUBLISH_ATTRIBUTES_RETRY_MS);
 }
 
 /** Publishes this member's name and URLs if necessary. Resolves to true if the cluster already had them. */
@@ -82,17 +84,17 @@ async function publishAttributesIfNeeded({
   addresses,
   clusterId,
   authenticator,
-}: PublishingDependencies): Promise<boolean> {
+}: OwnMembershipDependencies): Promise<boolean> {
   if (node.status().leaderId === null || (await node.awaitLinearizableRead()).kind !== "ready") return false;
   const { id, leaderId, configuration } = node.status();
-  const self = memberOf(configuration, id);
-  const leader = leaderId === null ? null : memberOf(configuration, leaderId);
+  const self = findMemberById(configuration, id);
+  const leader = leaderId === null ? null : findMemberById(configuration, leaderId);
   if (self === null || leader === null) return false;
   const description = members.attributesToPublish(self);
   if (description === null) return true;
   // A leader publishes without an RPC, because a single member may advertise a peer URL that it cannot reach.
   if (leader === self) {
-    await members.publish(id, description);
+    await members.publishAttributesOrPromote(id, description);
     return false;
   }
   const request = { clusterId, id, ...description };
@@ -107,9 +109,12 @@ async function publishAttributesIfNeeded({
 }
 
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
-export async function waitUntilRemoved(membership: PublishingDependencies, stop: AbortSignal): Promise<void> {
-  while (!stop.aborted && !(await isRemoved(membership)))
-    await waitForNextPoll(membership.clock, REMOVAL_POLL_MS);
+export async function waitUntilRemoved(
+  membership: OwnMembershipDependencies,
+  stop: AbortSignal,
+): Promise<void> {
+  while (!stop.aborted && !(await peersReportThisMemberRemoved(membership)))
+    await waitForNextPoll(membership.clock, REMOVAL_FROM_CLUSTER_POLL_MS);
   if (stop.aborted) return;
   // The message asks the operator to empty the whole data directory. Deleting only the `member` subdirectory, as with
   // etcd, is not always enough: a data directory from release 0.1 has none (placeholder-db.ts).
@@ -124,12 +129,12 @@ export async function waitUntilRemoved(membership: PublishingDependencies, stop:
  * Resolves to whether this server was removed from its cluster. A server without a leader asks its peers, because its
  * own log cannot tell: the entry that removes a server is not sent to that server.
  */
-async function isRemoved({
+async function peersReportThisMemberRemoved({
   node,
   addresses,
   clusterId,
   authenticator,
-}: PublishingDependencies): Promise<boolean> {
+}: OwnMembershipDependencies): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;
   const statuses = await probeAll(
@@ -144,6 +149,6 @@ async function isRemoved({
     // Ignore a leader whose term is older than this server's, because it may not know that this server was ever added.
     const isFinal =
       role === "leader" && term >= node.status().currentTerm && configurationIndex <= commitIndex;
-    return isFinal && memberOf(members, id) === null;
+    return isFinal && findMemberById(members, id) === null;
   });
 }

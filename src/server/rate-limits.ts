@@ -1,27 +1,27 @@
 /** Wires up a member's rate limiting (api/limits/). */
-import type { LimitTally } from "../api/limits/limit-tally.ts";
+import type { LimitViolationTracker } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
 import { RateUsageExchange, type RateUsageExchangeOptions } from "../api/limits/rate-reports.ts";
 import { MemberRateLimiter } from "../api/limits/rates.ts";
 import type { Authorizer } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 import type { Handler } from "../api/calls/pipeline.ts";
 import type { RatesReport } from "../net/wire/wire.ts";
 
-export interface RateLimits {
+export interface RateLimitingService {
   readonly gate: RateGate;
   readonly handleRatesReport: Handler<RatesReport>;
   readonly stop: () => void;
 }
 
 export function startRateLimiting(
-  { options: { id, requestLimits }, addresses, authenticator, system }: MemberProcess,
+  { options: { id, requestLimits }, addresses, authenticator, system }: MemberComponents,
   { node, machine, addAppliedListener }: Engine,
   clusterId: string,
-  rights: Authorizer,
-  tally: LimitTally,
-): RateLimits {
+  authorizer: Authorizer,
+  tally: LimitViolationTracker,
+): RateLimitingService {
   const others: RateUsageExchangeOptions["otherMembers"] = () =>
     node
       .status()
@@ -37,17 +37,17 @@ export function startRateLimiting(
   const rates = new MemberRateLimiter({
     memberId: id,
     clock: system.clock,
-    tally,
+    limitViolationTracker: tally,
     broadcastUsage: (uses) => reports.broadcast(uses),
   });
-  const gate = new RateGate({ rateLimiter: rates, machine, requestLimits, rights, clock: system.clock });
+  const gate = new RateGate({ rateLimiter: rates, machine, requestLimits, authorizer, clock: system.clock });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   tally.currentRateUsage = (limit, rate) => rates.usagePerSecond(limit, rate);
   follow();
   addAppliedListener(follow);
   return {
     gate,
-    handleRatesReport: reports.createReportHandler(rates),
+    handleRatesReport: reports.createUsageReportHandler(rates),
     stop() {
       gate.stop();
       reports.close();

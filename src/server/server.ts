@@ -14,7 +14,7 @@ import { RepairTracker } from "../engine/node/repair/repairs.ts";
 import { isCorruptionError, isDiskFull, RaftKvError, nullIfRaftKvError } from "../base/errors.ts";
 import { waitForNextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
-import { memberOf } from "../engine/raft/configuration.ts";
+import { findMemberById } from "../engine/raft/configuration.ts";
 import {
   CorruptStateError,
   markCorrupt,
@@ -25,22 +25,22 @@ import {
   findDamage,
   markDamaged,
   NeedsRebuildError,
-  markRetired,
-  RetiredFilesError,
+  markAsEarlierIncarnation,
+  EarlierIncarnationError,
 } from "../engine/storage/rebuild/damage.ts";
 import { serverPaths } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { FsyncMonitor } from "../api/metrics/sync-watch.ts";
 import { CertificateExpiryMonitor } from "../net/certificate-watch.ts";
-import { Addresses } from "../net/member-addresses.ts";
+import { MemberAddressBook } from "../net/member-addresses.ts";
 import { engineParts } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
-import { OpenPorts } from "./open-ports.ts";
+import { ListeningPorts } from "./open-ports.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
-import { useListedPeerUrls } from "./mixed-schemes.ts";
+import { dialPeersAtAdvertisedUrls } from "./mixed-schemes.ts";
 import { rejoinIfSnapshotCannotFit } from "./lifecycle/steps/starting-over.ts";
-import type { ServerOptions, MemberProcess } from "./options.ts";
+import type { ServerOptions, MemberComponents } from "./options.ts";
 import {
   waitUntilCaughtUp,
   logFirstPeerConnections,
@@ -53,15 +53,15 @@ import { watchOwnAddress } from "./membership/own-address.ts";
 import { classifyReadError } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
 import { maintainPeerAddressFile } from "./peer-hint.ts";
-import { PeerWatch } from "./peer-watch.ts";
-import { PeerAuthPoller } from "./membership/users-watch.ts";
-import { Audit } from "../api/journal/audit.ts";
+import { PeerConnectionMonitor } from "./peer-watch.ts";
+import { AuthStatePoller } from "./membership/users-watch.ts";
+import { ClientActionAuditor } from "../api/journal/audit.ts";
 import { Journal } from "../api/journal/journal.ts";
 import { JournalRecorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
-import { Incidents } from "./recording/incidents.ts";
+import { IncidentTracker } from "./recording/incidents.ts";
 import { ClientGate } from "./client-gate.ts";
-import { refuseClientsUntilStandby } from "./membership/awaited-standby.ts";
+import { refuseClientsUntilClusterIsStandby } from "./membership/awaited-standby.ts";
 import {
   setUpRootAuth,
   refuseClientsUntilRootExists,
@@ -86,21 +86,21 @@ export interface ServingMember {
 }
 
 /** How long a stopping leader waits for the new leader's first log entry. */
-const NEW_LEADER_ENTRY_TIMEOUT_MS = 300;
+const WAIT_FOR_NEW_LEADER_TO_COMMIT_MS = 300;
 /** The longest that a starting member queues client calls while it looks for a leader. */
-const FIRST_LEADER_TIMEOUT_MS = 5000;
-const DIRECTORY_CHECK_INTERVAL_MS = 1000;
+const MAX_WAIT_FOR_LEADER_AT_STARTUP_MS = 5000;
+const POLL_FOR_REPLACED_DIRECTORY_MS = 1000;
 
-export interface ServingParts {
+export interface LifecycleHookDependencies {
   readonly files: MemberFiles;
   readonly node: Node;
   readonly members: Members;
 }
 
 /** Decides whether the member may go on serving (lifecycle/serving-loop.ts). */
-export interface MemberSupervision {
+export interface MemberLifecycleHooks {
   /** Called before the Raft node starts. Rejects with NeedsRebuildError if the process must restart instead. */
-  recheckBeforeNodeStart(): Promise<void>;
+  confirmSafeToStartNode(): Promise<void>;
   /**
    * Resolves to the reason when the process must restart, or to null when `stop` is aborted. Rejects if the process
    * must exit.
@@ -112,9 +112,9 @@ export interface MemberSupervision {
 
 /** Starts serving from opened files. Rejects with RaftKvError if the log cannot be replayed, or a port cannot be opened. */
 export async function startServer(
-  server: MemberProcess,
+  server: MemberComponents,
   files: MemberFiles,
-  supervise: (parts: ServingParts) => MemberSupervision,
+  supervise: (parts: LifecycleHookDependencies) => MemberLifecycleHooks,
 ): Promise<ServingMember> {
   const { options, openPorts, ended } = server;
   const { id, stateDirectory, releaseVersion, peerListenOptions, system } = options;
@@ -138,19 +138,20 @@ export async function startServer(
   const placeholderDb = options.writesPlaceholderDb
     ? new PlaceholderDb(files.fs, stateDirectory, machine, log)
     : null;
-  if (placeholderDb !== null) engine.addAppliedListener(() => void placeholderDb.writeOnceIfAllowed());
+  if (placeholderDb !== null)
+    engine.addAppliedListener(() => void placeholderDb.writeOnceIfClusterVersionAllows());
   warnOnAddressMismatch(server, node);
-  const usersWatch = new PeerAuthPoller(server, engine, services, files.identity.clusterId);
-  server.gate.delayCallsUntil(usersWatch.firstPollDone);
+  const usersWatch = new AuthStatePoller(server, engine, services, files.identity.clusterId);
+  server.clientGate.delayCallsUntil(usersWatch.firstPollDone);
   const supervision = supervise({ files, node, members: services.members });
   const keeper = new SetAsideFileCleaner(server, files, engine);
   try {
-    await supervision.recheckBeforeNodeStart();
+    await supervision.confirmSafeToStartNode();
     await keeper.scanDirectories().catch(nullIfRaftKvError);
     await Promise.race([ended.promise, node.replayCommittedLog()]);
-    await placeholderDb?.writeOnceIfAllowed();
+    await placeholderDb?.writeOnceIfClusterVersionAllows();
     refuseClientsUntilRootExists(server, engine);
-    refuseClientsUntilStandby(server, engine);
+    refuseClientsUntilClusterIsStandby(server, engine);
     refuseClientsWhileAuthDisabled(server, engine);
     await ports.open();
   } catch (error) {
@@ -161,7 +162,7 @@ export async function startServer(
   const stopping = new AbortController();
   const { members, requiresClusterSecret, users } = services;
   const { clusterId } = files.identity;
-  useListedPeerUrls(
+  dialPeersAtAdvertisedUrls(
     {
       clock,
       id,
@@ -169,7 +170,7 @@ export async function startServer(
       members,
       authenticator,
       isTls: peerListenOptions.tls !== null,
-      port: peerListenOptions.port,
+      peerPort: peerListenOptions.port,
       serveConnection: (connection) => ports.peerServer.serve(connection),
       requiresClusterSecret: () => requiresClusterSecret && users.auth.isEnabled,
     },
@@ -184,10 +185,10 @@ export async function startServer(
     await node.stop(true, async (transfer) => {
       // Keep the ports open until the new leader has connected. A completed linearizable read proves that it has.
       if (transfer.kind === "done")
-        await Promise.race([node.awaitLinearizableRead(), pause(clock, NEW_LEADER_ENTRY_TIMEOUT_MS)]);
+        await Promise.race([node.awaitLinearizableRead(), pause(clock, WAIT_FOR_NEW_LEADER_TO_COMMIT_MS)]);
       await ports.drain();
     });
-    await placeholderDb?.writeOnceIfAllowed();
+    await placeholderDb?.writeOnceIfClusterVersionAllows();
     services.stop();
     await Promise.all([ports.close(), services.seriesRecorder.stop(), recorder.close()]);
   };
@@ -195,7 +196,7 @@ export async function startServer(
   let restarting: Promise<void> | null = null;
   const restart = async (why: string | null): Promise<void> => {
     if (why === null) return;
-    server.gate.close(why);
+    server.clientGate.close(why);
     if (isAskedToStop || restarting !== null) return;
     restarting = shutDown();
     await restarting;
@@ -228,20 +229,20 @@ export async function startServer(
   maintainPeerAddressFile(server, files, node, stopping.signal).catch(ended.reject);
   const askForUsers = (): void => usersWatch.pollPeersUntilCaughtUp(stopping.signal);
   askForUsers();
-  new PeerWatch(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
+  new PeerConnectionMonitor(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
   keeper.run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {
     if (options.rootPassword !== null)
       await setUpRootAuth(server, engine, services.checkPeersCanAuthenticate, stopping.signal);
-    await publishMemberAttributes(membership, stopping.signal, () => ports.logAddresses(log));
+    await publishMemberAttributes(membership, stopping.signal, () => ports.logListeningAddresses(log));
   };
   const published = Object.keys(options.publishedAttributes).length > 0 || mayDiffer ? becomeReady() : null;
   if (openPorts.isQueueingCalls) {
     const released = new AbortController();
     const ready =
       published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
-    const served = server.gate.isClosed ? ready.then(() => server.gate.waitUntilOpen()) : ready;
-    void Promise.race([served, pause(clock, FIRST_LEADER_TIMEOUT_MS)]).finally(() => {
+    const served = server.clientGate.isClosed ? ready.then(() => server.clientGate.waitUntilOpen()) : ready;
+    void Promise.race([served, pause(clock, MAX_WAIT_FOR_LEADER_AT_STARTUP_MS)]).finally(() => {
       released.abort();
       openPorts.releaseQueuedCalls();
     });
@@ -270,9 +271,9 @@ export async function startServer(
     }),
     async untilReady() {
       await (published ?? waitUntilCaughtUp(membership, stopping.signal));
-      if (server.gate.isClosed)
-        await Promise.race([server.gate.waitUntilOpen(), ended.promise.catch(() => {})]);
-      await placeholderDb?.writeOnceIfAllowed();
+      if (server.clientGate.isClosed)
+        await Promise.race([server.clientGate.waitUntilOpen(), ended.promise.catch(() => {})]);
+      await placeholderDb?.writeOnceIfClusterVersionAllows();
     },
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
@@ -286,12 +287,12 @@ export async function startServer(
 
 export function createMemberComponents(
   options: ServerOptions,
-  openPorts: OpenPorts = new OpenPorts(options.system),
+  openPorts: ListeningPorts = new ListeningPorts(options.system),
   callers: IncomingClusterCalls = new IncomingClusterCalls(
     options.system.clock,
     options.dialer.network.resolver,
   ),
-): MemberProcess {
+): MemberComponents {
   const { config, id, stateDirectory, peerListenOptions, system } = options;
   const { clock } = system;
   const processId = system.randomId();
@@ -299,17 +300,20 @@ export function createMemberComponents(
   const journal = new Journal({ memberId: id, processId, clock, timeOfDay: system.timeOfDay, log: plainLog });
   const log = journalledLogger(plainLog, journal);
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
-  const authenticator = new Authenticator({ ...options, secretPath }, system.secretFile.open(secretPath));
+  const authenticator = new Authenticator(
+    { ...options, secretPath },
+    system.secretFileOperations.open(secretPath),
+  );
   const ended = Promise.withResolvers<void>();
   return {
     processId,
     incomingClusterCalls: callers,
     ended,
     openPorts,
-    gate: new ClientGate(),
+    clientGate: new ClientGate(),
     journal,
-    incidents: new Incidents(journal, system),
-    audit: new Audit(journal, clock),
+    incidents: new IncidentTracker(journal, system),
+    audit: new ClientActionAuditor(journal, clock),
     exitWithError: ended.reject,
     system,
     authenticator,
@@ -322,7 +326,7 @@ export function createMemberComponents(
       [peerListenOptions, ...(peerListenOptions.further ?? []), ...options.clientPorts, options.dialer],
       log,
     ),
-    addresses: new Addresses(config, options.peerAddressOverrides),
+    addresses: new MemberAddressBook(config, options.peerAddressOverrides),
   };
 }
 
@@ -332,7 +336,7 @@ async function watchForReplacedDirectory(
   clock: Clock,
   stop: AbortSignal,
 ): Promise<void> {
-  for (; !stop.aborted; await waitForNextPoll(clock, DIRECTORY_CHECK_INTERVAL_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, POLL_FOR_REPLACED_DIRECTORY_MS)) {
     try {
       fs.throwIfDirectoryReplaced();
     } catch (error) {
@@ -345,7 +349,7 @@ async function watchForReplacedDirectory(
 /** Handles a fatal node error: marks the files as corrupt, retired or damaged if necessary, and then calls `end`. */
 function handleNodeFailure(
   failure: unknown,
-  { options, log, system }: MemberProcess,
+  { options, log, system }: MemberComponents,
   { fs, storage }: MemberFiles,
   node: Node,
   ports: Ports,
@@ -358,13 +362,13 @@ function handleNodeFailure(
         log.error("the files were not marked as corrupt: do not start this server again", { error }),
       )
       .then(() => end(failure));
-  } else if (failure instanceof RetiredFilesError) {
+  } else if (failure instanceof EarlierIncarnationError) {
     void ports.close();
     const restart = new NeedsRebuildError(
       failure,
       "the files of this member are retired: starting again to rejoin",
     );
-    markRetired(fs, serverPaths(options.stateDirectory, options.id)).then(
+    markAsEarlierIncarnation(fs, serverPaths(options.stateDirectory, options.id)).then(
       () => end(restart),
       () => end(failure),
     );
@@ -399,8 +403,8 @@ function handleNodeFailure(
  * Warns if this server's address in the member list differs from its listen address. This is only a warning, because a
  * machine can have several addresses.
  */
-function warnOnAddressMismatch({ options, log, addresses }: MemberProcess, node: Node): void {
-  const own = memberOf(node.status().configuration, options.id);
+function warnOnAddressMismatch({ options, log, addresses }: MemberComponents, node: Node): void {
+  const own = findMemberById(node.status().configuration, options.id);
   if (own === null || !options.peerListenOptions.isDefaultAddress) return;
   const [address, listening] = [addresses.advertisedAddress(own), serverAddress(options.config, options.id)];
   if (address === listening) return;

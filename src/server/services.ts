@@ -1,57 +1,57 @@
 /** Builds the access control and all RPC handlers, as the third stage of a start. */
-import { Passwords } from "../auth/passwords.ts";
+import { PasswordService } from "../auth/passwords.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { AuthGuard } from "../auth/guard.ts";
-import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
 import { requiresClientCertificates, acceptsOnlyTls } from "../net/tls.ts";
 import { METRIC_SERIES_FILE, serverPaths } from "../engine/storage/server-files.ts";
-import { saveUsers, usersFileForScrubber, usersPath } from "../engine/storage/users-file.ts";
+import { saveUsers, repairableUsersFile, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
 import { LoadAccounting } from "../api/load/accounting.ts";
 import { FinishedCallPublisher } from "../api/load/finished-calls.ts";
 import { Tokens } from "../auth/tokens.ts";
-import { serverHealth } from "../api/http/member-health.ts";
-import { keyValueService, type ServiceContext } from "../api/native/key-value-service.ts";
-import { MemberFrontEnd } from "../api/native/member-frontend.ts";
+import { collectServerHealth } from "../api/http/member-health.ts";
+import { keyValueService, type KeyValueServiceContext } from "../api/native/key-value-service.ts";
+import { FrontEndServicesOnMember } from "../api/native/member-frontend.ts";
 import { OpenSnapshots } from "../api/native/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
 import { createSlowApplyLogger, createCallLogger } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
 import { requirePeersCanAuthenticate } from "../api/peer/peer-check.ts";
 import { createUserAuthView, Authorizer } from "../auth/rights.ts";
-import { readFileHandler } from "../api/peer/member-files.ts";
+import { createReadFileRpcHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
-import { encodeUsers } from "./lifecycle/steps/first-users.ts";
-import type { MemberProcess } from "./options.ts";
-import { startRateLimiting, type RateLimits } from "./rate-limits.ts";
-import { createUsageMeter } from "./usage-meter.ts";
-import { peerFailures } from "./peer-watch.ts";
+import { encodeAuthState } from "./lifecycle/steps/first-users.ts";
+import type { MemberComponents } from "./options.ts";
+import { startRateLimiting, type RateLimitingService } from "./rate-limits.ts";
+import { createMemoryAndDiskUsageMeter } from "./usage-meter.ts";
+import { listPeerDialFailures } from "./peer-watch.ts";
 import { collectVitals } from "./vitals.ts";
 import { reasonToRefuseAdmission } from "./membership/resizer.ts";
 import { portAccessRules } from "./port-guard.ts";
-import { membershipNoticeHandler } from "./lifecycle/facts/callers.ts";
-import { SeriesRecorder } from "../api/series/series-recorder.ts";
+import { createClaimRpcHandler } from "./lifecycle/facts/callers.ts";
+import { TimeSeriesRecorder } from "../api/series/series-recorder.ts";
 import { methodPathsWhere } from "../net/methods.ts";
 import { MIN_VERSION_FOR_CLIENT_SESSIONS } from "../engine/kv/cluster-version.ts";
-import { predecessorClusterField } from "../api/native/standby-service.ts";
+import { continuesFieldIfFormerStandby } from "../api/native/standby-service.ts";
 
-export interface Services {
+export interface ApiComponents {
   readonly guard: AuthGuard;
   readonly users: KnownUsers;
   readonly authorizer: Authorizer;
   readonly members: Members;
-  readonly finishedCalls: FinishedCallPublisher;
+  readonly finishedCallPublisher: FinishedCallPublisher;
   /** The peer port's call queue. Long-running client calls from all ports are scheduled on it too. */
-  readonly callQueue: TurnQueue;
+  readonly callQueue: FairScheduler;
   readonly keyValueHandlers: Handlers<"KeyValueStore">;
-  readonly frontEnd: MemberFrontEnd;
+  readonly frontEnd: FrontEndServicesOnMember;
   readonly etcd: EtcdServices;
-  readonly rateLimits: RateLimits;
-  readonly seriesRecorder: SeriesRecorder;
+  readonly rateLimitingService: RateLimitingService;
+  readonly seriesRecorder: TimeSeriesRecorder;
   /** Whether peers authenticate with the cluster's shared secret. */
   readonly requiresClusterSecret: boolean;
   /** Checks that the members can still call each other after authentication is enabled. Rejects with GrpcError otherwise. */
@@ -60,27 +60,30 @@ export interface Services {
 }
 
 /** The components for authentication and authorization. */
-interface AuthComponents extends Pick<Services, "guard" | "users" | "authorizer" | "requiresClusterSecret"> {
+interface AuthComponents extends Pick<
+  ApiComponents,
+  "guard" | "users" | "authorizer" | "requiresClusterSecret"
+> {
   readonly tokens: Tokens;
 }
 
-export function buildServices(server: MemberProcess, files: MemberFiles, engine: Engine): Services {
+export function buildServices(server: MemberComponents, files: MemberFiles, engine: Engine): ApiComponents {
   const { options, log, addresses, authenticator, system } = server;
   const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
   const access = buildAuthComponents(server, files, engine);
   const { guard, users, authorizer, tokens, requiresClusterSecret } = access;
   const members = new Members(node, machine, addresses, options.publishedAttributes, files.identity, {
-    urls: authenticator.dialer.urls,
+    urls: authenticator.dialer.peerUrls,
     isTls: options.peerListenOptions.tls !== null,
   });
-  const { callQueue } = server.openPorts.portAt("peer", 0);
+  const { callQueue } = server.openPorts.getOrCreatePort("peer", 0);
   const finished = new FinishedCallPublisher(guard);
   server.metrics.calls.finishedCallListener = finished;
-  finished.listen(createCallLogger(log, options.config.slowLogThresholds, clock));
-  server.metrics.work.onApplied = createSlowApplyLogger(log, options.config.slowLogThresholds);
+  finished.addListener(createCallLogger(log, options.config.slowCallThresholds, clock));
+  server.metrics.engineMetrics.onApplied = createSlowApplyLogger(log, options.config.slowCallThresholds);
   const accounting = options.config.tracksUsageStatistics
-    ? new LoadAccounting({ finishedCalls: finished, clock, timeOfDay, randomInt })
+    ? new LoadAccounting({ finishedCallPublisher: finished, clock, timeOfDay, randomInt })
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
@@ -107,29 +110,35 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     clock,
     // The leader derives the time from all members' clocks. A follower lacks those readings, so it uses its local
     // clock.
-    timeOfDay: () => (node.status().role === "leader" ? node.wallClock.now() : null) ?? timeOfDay(),
+    timeOfDay: () => (node.status().role === "leader" ? node.wallClock.nowEpochMs() : null) ?? timeOfDay(),
     queue: callQueue,
     authenticator,
-    rights: authorizer,
+    authorizer,
     tokens,
-    passwords: new Passwords(clock, newSecret(), options.bcryptCost),
+    passwords: new PasswordService(clock, newSecret(), options.bcryptCost),
     newSecret,
-    waitUntilUsersSaved: () => users.whenSaved(),
+    waitUntilUsersSavedToDisk: () => users.whenSaved(),
     checkPeersCanAuthenticate: checkMembers,
   });
 
   const context = nativeApiContext(server, files, engine, access, members, etcd);
-  const series = createSeriesRecorder(server, files, engine, accounting);
-  const frontEnd = new MemberFrontEnd({
+  const series = createMetricSeriesRecorder(server, files, engine, accounting);
+  const frontEnd = new FrontEndServicesOnMember({
     ...context,
     peerAddressOverrides: options.peerAddressOverrides,
     timeOfDay,
-    accounting,
-    series,
+    loadAccounting: accounting,
+    timeSeriesRecorder: series,
     usesPeerPorts: (call) =>
       options.intent.kind === "automatic" && call.connection.localPort === options.peerListenOptions.port,
   });
-  const rates = startRateLimiting(server, engine, files.identity.clusterId, authorizer, etcd.limitTally);
+  const rates = startRateLimiting(
+    server,
+    engine,
+    files.identity.clusterId,
+    authorizer,
+    etcd.limitViolationTracker,
+  );
   const stop = (): void => {
     rates.stop();
     etcd.stop();
@@ -141,12 +150,12 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
     users,
     authorizer,
     members,
-    finishedCalls: finished,
+    finishedCallPublisher: finished,
     callQueue,
     keyValueHandlers: keyValueService(context),
     frontEnd,
     etcd,
-    rateLimits: rates,
+    rateLimitingService: rates,
     seriesRecorder: series,
     requiresClusterSecret,
     checkPeersCanAuthenticate: checkMembers,
@@ -154,22 +163,22 @@ export function buildServices(server: MemberProcess, files: MemberFiles, engine:
   };
 }
 
-function createSeriesRecorder(
-  { options, log, metrics, system }: MemberProcess,
+function createMetricSeriesRecorder(
+  { options, log, metrics, system }: MemberComponents,
   files: MemberFiles,
   { capacity }: Engine,
   accounting: LoadAccounting | null,
-): SeriesRecorder {
-  return new SeriesRecorder({
+): TimeSeriesRecorder {
+  return new TimeSeriesRecorder({
     fs: files.unmeteredFs,
     path: `${serverPaths(options.stateDirectory, options.id).directory}/${METRIC_SERIES_FILE}`,
     clock: system.clock,
     timeOfDay: system.timeOfDay,
     log,
-    accounting,
+    loadAccounting: accounting,
     readCounters: () => ({
       ...metrics.calls.totals(),
-      fsyncDurations: metrics.work.logFsyncDurations(),
+      fsyncDurations: metrics.engineMetrics.raftLogFsyncDurations(),
       cpuUs: system.cpuUs(),
       memoryBytes: system.residentBytes(),
       storeBytes: capacity.quotaUsageBytes,
@@ -178,7 +187,7 @@ function createSeriesRecorder(
 }
 
 function buildAuthComponents(
-  { options, log, authenticator, system }: MemberProcess,
+  { options, log, authenticator, system }: MemberComponents,
   { fs, identity, savedAuthState, storage }: MemberFiles,
   { node, machine, addAppliedListener }: Engine,
 ): AuthComponents {
@@ -190,7 +199,9 @@ function buildAuthComponents(
   );
   addAppliedListener(() => users.saveIfChanged());
   const path = usersPath(stateDirectory, identity.serverId);
-  storage.fileScrubber?.addRewritableFile(usersFileForScrubber(fs, path, () => users.rewriteUsersFile()));
+  storage.fileScrubber?.addFileRepairableFromMemory(
+    repairableUsersFile(fs, path, () => users.rewriteUsersFile()),
+  );
   const tokens = new Tokens(
     users,
     system.timeOfDay,
@@ -209,20 +220,20 @@ function buildAuthComponents(
     checkedLater: methodPathsWhere(({ check }) => check !== "atStart"),
     onRefused: throttledConnectionLogger(log, "call refused", null),
   });
-  const rights = new Authorizer(guard, node, machine, users);
-  if (!rules.arePeersProven) warnOfUnauthenticatedPeers(log, rights, users);
-  return { guard, users, tokens, authorizer: rights, requiresClusterSecret: needsSecret };
+  const authorizer = new Authorizer(guard, node, machine, users);
+  if (!rules.arePeersProven) warnOfUnauthenticatedPeers(log, authorizer, users);
+  return { guard, users, tokens, authorizer, requiresClusterSecret: needsSecret };
 }
 
 /** Builds the dependencies of the handlers for RaftKV's own API (raft.proto). */
 function nativeApiContext(
-  server: MemberProcess,
+  server: MemberComponents,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
   { guard, users, authorizer, requiresClusterSecret }: AuthComponents,
   members: Members,
   etcd: EtcdServices,
-): ServiceContext {
+): KeyValueServiceContext {
   const { options, log, addresses, authenticator, secretPath, metrics, system } = server;
   const { clock } = system;
   const { config, id, stateDirectory, releaseVersion } = options;
@@ -237,7 +248,7 @@ function nativeApiContext(
     requestTimeoutMs: config.frontEnd.requestTimeoutMs,
     forwardHandler: routing.forwardHandler,
     members,
-    rights: authorizer,
+    authorizer,
     snapshots: new OpenSnapshots(clock),
     identity,
     addresses,
@@ -247,22 +258,22 @@ function nativeApiContext(
     clock,
     version: releaseVersion,
     processId: server.processId,
-    onClaim: membershipNoticeHandler(server, identity, node),
+    onClaimedAsClusterMember: createClaimRpcHandler(server, identity, node),
     joinRefusalReason: (address) => reasonToRefuseAdmission(server, identity.clusterId, address),
-    readFile: readFileHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
-    health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
-    usage: createUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
-    vitals: () => collectVitals(server, { machine, capacity }, etcd.limitTally),
+    readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
+    health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
+    usage: createMemoryAndDiskUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
+    vitals: () => collectVitals(server, { machine, capacity }, etcd.limitViolationTracker),
     uptimeAndPeerStats: () => ({
       uptimeMs: Math.round(clock.nowMs() - startMs),
-      roundTrips: metrics.peers.roundTrips(node.status()),
-      peerFailures: peerFailures(server, node),
+      roundTrips: metrics.peerMetrics.roundTrips(node.status()),
+      peerFailures: listPeerDialFailures(server, node),
     }),
-    valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
+    getValueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => ({
       ...callerRights(call, guard, users.auth),
       ...(node.clusterVersion >= MIN_VERSION_FOR_CLIENT_SESSIONS && { retryScope: identity.clusterId }),
-      ...predecessorClusterField(machine),
+      ...continuesFieldIfFormerStandby(machine),
     }),
     onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
@@ -271,8 +282,8 @@ function nativeApiContext(
       refusesCaller:
         requiresClusterSecret &&
         (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),
-      users: authenticator.isFromServer(call) ? encodeUsers(users.localAuth) : "",
-      authEnabled: users.localAuth.isEnabled,
+      users: authenticator.isFromServer(call) ? encodeAuthState(users.authWithoutOverrides) : "",
+      authEnabled: users.authWithoutOverrides.isEnabled,
       formerClusters: identity.formerClusters ?? [],
     }),
   };
@@ -282,7 +293,7 @@ function nativeApiContext(
  * Warns that any program can pose as a peer. The warning is logged once authentication is enabled, because an operator
  * then expects the cluster to be protected.
  */
-function warnOfUnauthenticatedPeers(log: Logger, rights: Authorizer, users: KnownUsers): void {
+function warnOfUnauthenticatedPeers(log: Logger, authorizer: Authorizer, users: KnownUsers): void {
   const warn = (): void => {
     if (!users.auth.isEnabled) return;
     log.warn(
@@ -290,6 +301,6 @@ function warnOfUnauthenticatedPeers(log: Logger, rights: Authorizer, users: Know
     );
     forget();
   };
-  const forget = rights.onPermissionsChanged(warn);
+  const forget = authorizer.onPermissionsChanged(warn);
   warn();
 }

@@ -7,29 +7,29 @@
  * Files that may contain writes missing from the cluster are never deleted. `raftkv check` reports them until an
  * operator removes them.
  */
-import { remoteFileSource } from "../api/peer/member-files.ts";
+import { remoteFileChunkReader } from "../api/peer/member-files.ts";
 import { nullIfRaftKvError } from "../base/errors.ts";
 import { pause } from "../base/clock.ts";
-import { memberOf, votersOf } from "../engine/raft/configuration.ts";
+import { findMemberById, votersOf } from "../engine/raft/configuration.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { findDamagedValues } from "../engine/storage/rebuild/checkpoint-verification.ts";
-import { localSource } from "../engine/storage/rebuild/file-source.ts";
+import { localFileChunkReader } from "../engine/storage/rebuild/file-source.ts";
 import {
   deleteSetAsideDirectory,
   listSetAsideDirectories,
-  hasOnlyGarbageFiles,
-  hasLostLogTailRecord,
+  hasOnlyGarbageCollectedFiles,
+  hasEvidenceOfLostLogTail,
 } from "../engine/storage/rebuild/set-aside.ts";
 import {
-  type FormerHistory,
-  mayHaveWritesClusterLacks,
-  readFormerHistory,
+  type LineageOfUnusedFiles,
+  mayHaveWritesMissingFromCluster,
+  readLineageOfUnusedFiles,
 } from "../engine/storage/recovery/former-history.ts";
-import { listServers, serverPaths, type ServerPaths } from "../engine/storage/server-files.ts";
+import { listServerIdsOnDisk, serverPaths, type ServerPaths } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { deleteRemovedMemberFiles, listRemovedMemberFiles } from "./lifecycle/facts/own-files.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 import type { DirectoryNeedingReview } from "./recording/incidents.ts";
 import { readValueForRepair } from "../engine/kv/store/value-copy.ts";
 
@@ -46,13 +46,13 @@ const SET_ASIDE_DIRECTORY_PATTERN = /^(?:raftkv-(?:removed|replaced|set-aside)-|
 
 interface SetAsideDirectory extends DirectoryNeedingReview {
   /** Reads the lineage of each member's files in the directory, including nested set-aside directories. */
-  readonly readHistories: () => Promise<readonly FormerHistory[]>;
-  /** The cached result of `readHistories`; null until that call has succeeded. */
-  histories: readonly FormerHistory[] | null;
+  readonly readLineages: () => Promise<readonly LineageOfUnusedFiles[]>;
+  /** The cached result of `readLineages`; null until that call has succeeded. */
+  cachedLineages: readonly LineageOfUnusedFiles[] | null;
 }
 
 export class SetAsideFileCleaner {
-  readonly #memberProcess: MemberProcess;
+  readonly #memberComponents: MemberComponents;
   readonly #memberFiles: MemberFiles;
   readonly #engine: Pick<Engine, "node" | "machine">;
   readonly #filePaths: ServerPaths;
@@ -61,12 +61,12 @@ export class SetAsideFileCleaner {
   /** The segments already verified in the current pass over the checkpoint. */
   readonly #verifiedSegments = new Set<string>();
   /** Whether all values in the member's current files were found intact, so that no repair needs the set-aside files. */
-  #areOwnValuesVerified = false;
+  #areCurrentFilesKnownIntact = false;
   /** The set-aside directories, by path. */
   #directories = new Map<string, SetAsideDirectory>();
 
-  constructor(process: MemberProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
-    this.#memberProcess = process;
+  constructor(process: MemberComponents, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
+    this.#memberComponents = process;
     this.#memberFiles = member;
     this.#engine = engine;
     this.#filePaths = serverPaths(process.options.stateDirectory, process.options.id);
@@ -84,35 +84,39 @@ export class SetAsideFileCleaner {
     const { configuration } = this.#engine.node.status();
     const found = new Map<string, SetAsideDirectory>();
     const add = (path: string, kind: DirectoryNeedingReview["kind"], clusterId: string | null): void => {
-      const read = (): Promise<readonly FormerHistory[]> => readSetAsideHistories(fs, path, clusterId);
-      found.set(path, this.#directories.get(path) ?? { path, kind, readHistories: read, histories: null });
+      const read = (): Promise<readonly LineageOfUnusedFiles[]> =>
+        readLineagesOfSetAsideFiles(fs, path, clusterId);
+      found.set(
+        path,
+        this.#directories.get(path) ?? { path, kind, readLineages: read, cachedLineages: null },
+      );
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
       const match = SET_ASIDE_DIRECTORY_PATTERN.exec(name);
       // Skip directories that belong to other current members. Members that a frontend starts share one state
       // directory.
       const owner = Number(match?.[1] ?? serverId);
-      if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
+      if (match === null || (owner !== serverId && findMemberById(configuration, owner) !== null)) continue;
       add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
     }
     for (const aside of await listSetAsideDirectories(fs, this.#filePaths)) {
-      if (hasLostLogTailRecord(fs, aside)) add(aside.stateDir, "lostEnd", null);
+      if (hasEvidenceOfLostLogTail(fs, aside)) add(aside.stateDir, "lostEnd", null);
       else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
     }
     this.#directories = found;
   }
 
-  #needsOperatorReview({ path, kind, histories }: SetAsideDirectory): boolean {
+  #needsOperatorReview({ path, kind, cachedLineages }: SetAsideDirectory): boolean {
     if (!this.#memberFiles.fs.exists(path)) return false;
-    if (kind === "lostEnd" || histories === null) return true;
-    return histories.some((history) => mayHaveWritesClusterLacks(history, this.#engine.machine));
+    if (kind === "lostEnd" || cachedLineages === null) return true;
+    return cachedLineages.some((history) => mayHaveWritesMissingFromCluster(history, this.#engine.machine));
   }
 
   /** Deletes redundant set-aside files periodically, until `stop` is aborted. */
   async run(stop: AbortSignal): Promise<void> {
     while (!stop.aborted)
       await pause(
-        this.#memberProcess.system.clock,
+        this.#memberComponents.system.clock,
         (await this.#deleteRedundantDirectories(stop).catch(nullIfRaftKvError)) ?? RESCAN_DELAY_MS,
       );
   }
@@ -120,11 +124,11 @@ export class SetAsideFileCleaner {
   /** Deletes the set-aside directories that are no longer needed. Resolves to the milliseconds to wait before the next call. */
   async #deleteRedundantDirectories(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#memberFiles;
-    const { log, system, incidents } = this.#memberProcess;
-    const { intent, stateDirectory } = this.#memberProcess.options;
+    const { log, system, incidents } = this.#memberComponents;
+    const { intent, stateDirectory } = this.#memberComponents.options;
     await this.scanDirectories();
     for (const each of this.#directories.values())
-      each.histories ??= await each.readHistories().catch(nullIfRaftKvError);
+      each.cachedLineages ??= await each.readLineages().catch(nullIfRaftKvError);
     const removed =
       intent.kind === "automatic"
         ? await listRemovedMemberFiles({ fs, stateDirectory }, this.#memberFiles.identity.clusterId)
@@ -135,7 +139,7 @@ export class SetAsideFileCleaner {
     for (const { stateDir } of all.filter((each) => !this.#firstSeenAtMs.has(each.stateDir))) {
       log.warn("this member keeps files that it has set aside", { directory: stateDir });
       this.#firstSeenAtMs.set(stateDir, nowMs);
-      this.#areOwnValuesVerified = false;
+      this.#areCurrentFilesKnownIntact = false;
     }
     const { abstains, configuration, leaderId } = this.#engine.node.status();
     const needsSpace = diskSpace.isFull || diskSpace.isNearlyFull || diskSpace.lackedSpaceForSnapshot;
@@ -145,24 +149,24 @@ export class SetAsideFileCleaner {
       !incidents.directoriesNeedingReview().some(({ path }) => path === stateDir);
     const unwanted = all
       .filter((each, at) => needsSpace || at < all.length - MAX_RETAINED_DIRECTORIES || isOld(each))
-      .filter((each) => votersOf(configuration).length > 1 || hasOnlyGarbageFiles(fs, each))
+      .filter((each) => votersOf(configuration).length > 1 || hasOnlyGarbageCollectedFiles(fs, each))
       .filter(mayDelete);
     if (
       leaderId === null ||
       (abstains && !needsSpace) ||
-      (unwanted.length === 0 && this.#areOwnValuesVerified)
+      (unwanted.length === 0 && this.#areCurrentFilesKnownIntact)
     )
       return CLEANUP_POLL_MS;
     const isProven = await (abstains
       ? verifyLeaderCheckpoint(
-          this.#memberProcess,
+          this.#memberComponents,
           this.#memberFiles,
           this.#engine.node,
           this.#verifiedSegments,
         )
       : this.#isOwnStateIntact());
     if (!isProven || stop.aborted) return RESCAN_DELAY_MS;
-    this.#areOwnValuesVerified = !abstains;
+    this.#areCurrentFilesKnownIntact = !abstains;
     this.#verifiedSegments.clear();
     // Check `mayDelete` again. Entries applied during the verification may have revealed that a directory contains
     // writes missing from the cluster.
@@ -180,7 +184,7 @@ export class SetAsideFileCleaner {
   async #isOwnStateIntact(): Promise<boolean> {
     const { node, machine } = this.#engine;
     const damaged = await findDamagedValues(
-      localSource(this.#memberFiles.fs, this.#filePaths),
+      localFileChunkReader(this.#memberFiles.fs, this.#filePaths),
       this.#verifiedSegments,
     );
     // Read each damaged value through the store, which triggers its repair.
@@ -193,16 +197,17 @@ export class SetAsideFileCleaner {
   }
 }
 
-async function readSetAsideHistories(
+async function readLineagesOfSetAsideFiles(
   fs: FileSystem,
   path: string,
   clusterId: string | null,
-): Promise<readonly FormerHistory[]> {
-  const histories: FormerHistory[] = [];
-  for (const id of await listServers(fs, path)) {
+): Promise<readonly LineageOfUnusedFiles[]> {
+  const histories: LineageOfUnusedFiles[] = [];
+  for (const id of await listServerIdsOnDisk(fs, path)) {
     const files = serverPaths(path, id);
     const nested = (await listSetAsideDirectories(fs, files)).filter(({ stateFile }) => fs.exists(stateFile));
-    for (const each of [files, ...nested]) histories.push(await readFormerHistory(fs, each, clusterId));
+    for (const each of [files, ...nested])
+      histories.push(await readLineageOfUnusedFiles(fs, each, clusterId));
   }
   return histories;
 }
@@ -212,15 +217,15 @@ async function readSetAsideHistories(
  * must delete its own files to make space for that checkpoint. Rejects with RaftKvError.
  */
 export async function verifyLeaderCheckpoint(
-  { authenticator, addresses }: MemberProcess,
+  { authenticator, addresses }: MemberComponents,
   { identity }: MemberFiles,
   node: Engine["node"],
   verifiedSegments: Set<string>,
 ): Promise<boolean> {
   const { leaderId, configuration } = node.status();
-  const leader = leaderId === null ? null : memberOf(configuration, leaderId);
+  const leader = leaderId === null ? null : findMemberById(configuration, leaderId);
   if (leader === null) return false;
-  using remote = remoteFileSource(
+  using remote = remoteFileChunkReader(
     authenticator.privilegedDialer,
     addresses.dialAddress(leader),
     identity.clusterId,

@@ -7,30 +7,30 @@
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
-import { checkPeer, PEER_AUTH_HINT } from "../api/peer/peer-check.ts";
+import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
-import type { NewServer } from "./lifecycle/steps/new-server.ts";
+import type { MemberSetupContext } from "./lifecycle/steps/new-server.ts";
 
 /** The warning is logged only once, because a joining server retries many times per second. */
-let hasWarnedOfFailedFetch = false;
+let hasWarnedOfFailedSecretFetch = false;
 
 /**
  * Copies the cluster secret from the member at `address`, unless the new server already has it. A failure is only
  * logged, because the secret is not needed until authentication is enabled.
  */
 export async function fetchSecret(
-  { fs, stateDirectory, id, secretPath, authenticator, system }: NewServer,
+  { fs, stateDirectory, id, secretPath, authenticator, system }: MemberSetupContext,
   address: string,
 ): Promise<void> {
   if (fs.exists(secretPath) || !isLocalAddress(address)) return;
   try {
-    const member = await checkPeer(authenticator, address);
+    const member = await askIfAcceptedAsPeerWithAuth(authenticator, address);
     if (member.secretPath === "") return;
     await makeDirectoryDurably(fs, stateDirectory);
-    system.secretFile.copy(member.secretPath, secretPath);
+    system.secretFileOperations.copy(member.secretPath, secretPath);
   } catch (error) {
     const message = `the secret of the cluster was not copied. For authentication, ${PEER_AUTH_HINT}`;
-    if (!hasWarnedOfFailedFetch) createLogger("server", String(id)).warn(message, { error });
-    hasWarnedOfFailedFetch = true;
+    if (!hasWarnedOfFailedSecretFetch) createLogger("server", String(id)).warn(message, { error });
+    hasWarnedOfFailedSecretFetch = true;
   }
 }

@@ -7,17 +7,17 @@ import {
   ClusterSecret,
   copyClusterSecret,
   createClusterSecret,
-  type SecretProofs,
+  type SecretProverAndVerifier,
 } from "../auth/cluster-secret.ts";
-import { cgroupMemoryBytes } from "../base/process/cgroup.ts";
+import { cgroupMemoryLimitBytes } from "../base/process/cgroup.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { systemClock } from "../net/system-clock.ts";
-import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
-import { createEngine, type Engine, type EngineParts } from "./engine.ts";
+import { createEngine, type Engine, type EngineDependencies } from "./engine.ts";
 import { anonymousMemoryBytes, residentBytes } from "../base/observability/metrics.ts";
 
 interface DiskSize {
@@ -25,11 +25,11 @@ interface DiskSize {
   readonly freeBytes: number;
 }
 
-export interface System {
+export interface OperatingSystem {
   /** Returns the resident memory of this process. */
   residentBytes(): number;
   /** Returns the resident memory that the kernel cannot reclaim. This much must fit within the process's memory limit. */
-  anonymousBytes(): number;
+  anonymousMemoryBytes(): number;
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;
   readonly clock: Clock;
@@ -49,15 +49,15 @@ export interface System {
   readonly directoryBytes: (directory: string) => Promise<number>;
   readonly memoryLimitBytes: () => number;
   /** The file with the secret of the cluster (auth/cluster-secret.ts). */
-  readonly secretFile: {
-    readonly open: (path: string) => SecretProofs;
+  readonly secretFileOperations: {
+    readonly open: (path: string) => SecretProverAndVerifier;
     readonly create: (path: string) => void;
     readonly copy: (source: string, path: string) => void;
   };
   readonly newGrpcServer: GrpcServerFactory;
-  readonly newTurnQueue: () => TurnQueue;
+  readonly newFairScheduler: () => FairScheduler;
   /** Creates the engine. The simulator overrides this to change sizes and observe the node. */
-  readonly createEngine: (parts: EngineParts) => Engine;
+  readonly createEngine: (parts: EngineDependencies) => Engine;
 }
 
 export { systemClock };
@@ -66,9 +66,9 @@ export { systemClock };
 const MEMORY_LIMIT_CACHE_TTL_MS = 10_000;
 let cachedMemoryLimit = { bytes: 0, untilMs: -Infinity };
 
-export const OS_SYSTEM: System = {
+export const REAL_OPERATING_SYSTEM: OperatingSystem = {
   residentBytes,
-  anonymousBytes: anonymousMemoryBytes,
+  anonymousMemoryBytes,
   cpuUs() {
     const { user, system } = process.cpuUsage();
     return user + system;
@@ -95,17 +95,17 @@ export const OS_SYSTEM: System = {
     const nowMs = systemClock.nowMs();
     if (nowMs >= cachedMemoryLimit.untilMs)
       cachedMemoryLimit = {
-        bytes: Math.min(totalmem(), cgroupMemoryBytes()),
+        bytes: Math.min(totalmem(), cgroupMemoryLimitBytes()),
         untilMs: nowMs + MEMORY_LIMIT_CACHE_TTL_MS,
       };
     return cachedMemoryLimit.bytes;
   },
-  secretFile: {
+  secretFileOperations: {
     open: (path) => new ClusterSecret(path),
     create: createClusterSecret,
     copy: copyClusterSecret,
   },
   newGrpcServer,
-  newTurnQueue: () => new TurnQueue(),
+  newFairScheduler: () => new FairScheduler(),
   createEngine,
 };

@@ -1,17 +1,17 @@
 import type { Usage } from "../net/wire/wire.ts";
-import type { System } from "./system.ts";
-import type { Capacity } from "../engine/node/maintenance/capacity.ts";
+import type { OperatingSystem } from "./system.ts";
+import type { StoreCapacity } from "../engine/node/maintenance/capacity.ts";
 
-const USAGE_CACHE_TTL_MS = 5000;
+const RESOURCE_USAGE_CACHE_TTL_MS = 5000;
 
 /**
  * Returns a function that reports the server's cached memory and disk usage, and refreshes it in the background. The
  * function never waits for the disk, because it serves the Status RPC, which frontends need to find the leader.
  */
-export function createUsageMeter(
-  system: System,
+export function createMemoryAndDiskUsageMeter(
+  system: OperatingSystem,
   directory: string,
-  capacity: Pick<Capacity, "resources">,
+  capacity: Pick<StoreCapacity, "resources">,
 ): () => Usage | null {
   let usage: Omit<Usage, "freeDiskBytes"> | null = null;
   let dueMs = -Infinity;
@@ -19,7 +19,7 @@ export function createUsageMeter(
     dueMs = Infinity;
     const diskBytes = await system.directoryBytes(directory);
     usage = { memoryBytes: system.residentBytes(), diskBytes };
-    dueMs = system.clock.nowMs() + USAGE_CACHE_TTL_MS;
+    dueMs = system.clock.nowMs() + RESOURCE_USAGE_CACHE_TTL_MS;
   };
   return () => {
     if (system.clock.nowMs() >= dueMs) void update();

@@ -2,42 +2,42 @@
  * Reports how near a member is to its resource limits, for the Status RPC. Nothing here waits for the disk, because
  * frontends need that RPC to find the leader.
  */
-import type { LimitTally } from "../api/limits/limit-tally.ts";
-import { QUOTA_MEASURES, RATE_MEASURES } from "../engine/kv/limits.ts";
+import type { LimitViolationTracker } from "../api/limits/limit-tally.ts";
+import { QUOTA_KINDS, RATE_LIMIT_KINDS } from "../engine/kv/limits.ts";
 import { sharedConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/wire.ts";
 import type { Engine } from "./engine.ts";
-import type { MemberProcess } from "./options.ts";
+import type { MemberComponents } from "./options.ts";
 
 /** Returns the member's resource use and limits; null until its memory and disk have been measured. */
 export function collectVitals(
-  { options, metrics, fsyncMonitor, certificateMonitor, system, incidents }: MemberProcess,
+  { options, metrics, fsyncMonitor, certificateMonitor, system, incidents }: MemberComponents,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
-  tally: LimitTally,
+  tally: LimitViolationTracker,
 ): Vitals | null {
   const { resources } = capacity;
   if (resources === null) return null;
   const { quotaBytes } = options.config.space;
-  const { maxFsyncMsIfDiskSlow } = fsyncMonitor;
+  const { longestRecentFsyncMsIfDiskSlow } = fsyncMonitor;
   const { earliestExpiry } = certificateMonitor;
-  const { count, max } = sharedConnectionLimit();
+  const { openCountWithinLimit, max } = sharedConnectionLimit();
   return {
-    memoryBytes: system.anonymousBytes(),
+    memoryBytes: system.anonymousMemoryBytes(),
     memoryLimitBytes: resources.memoryBytes,
     indexBytes: Math.round(machine.store.memoryBytes),
     indexLimitBytes: capacity.maxIndexBytes,
     storeBytes: capacity.quotaUsageBytes,
     ...(quotaBytes === null ? {} : { quotaBytes }),
     ...(resources.freeDiskBytes === null ? {} : { freeDiskBytes: resources.freeDiskBytes }),
-    connections: count,
+    connections: openCountWithinLimit,
     connectionsLimit: max,
-    ...(maxFsyncMsIfDiskSlow === null ? {} : { slowSyncMs: maxFsyncMsIfDiskSlow }),
+    ...(longestRecentFsyncMsIfDiskSlow === null ? {} : { slowSyncMs: longestRecentFsyncMsIfDiskSlow }),
     ...(earliestExpiry === null
       ? {}
       : { certificateFile: earliestExpiry.file, certificateSecondsLeft: earliestExpiry.secondsLeft }),
     hasRecentRepair: metrics.repairs.hasRecentRepair,
-    hasRefusingQuota: tally.wasRecentlyEnforced(QUOTA_MEASURES),
-    hasDelayingRate: tally.wasRecentlyEnforced(RATE_MEASURES),
+    hasRefusingQuota: tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS),
+    hasDelayingRate: tally.wasAnyLimitRecentlyEnforced(RATE_LIMIT_KINDS),
     ...incidents.vitals,
     hasEtcdFlags: options.hasEtcdFlags,
     hasPeerTls: options.peerListenOptions.tls !== null,

@@ -20,7 +20,7 @@ export function describeSettings(settings: SimulationSettings): readonly string[
   const batches = batchShare === 0 ? "" : `, ${formatPercent(batchShare)} of the writes are batches`;
   return [
     `${cluster}, ${pluralize(clients, "client")}, ${pluralize(keys, "key")}`,
-    `load: each client pauses for about ${formatAsMs(thinkTimeUs)} between operations${batches}`,
+    `load: each client pauses for about ${formatMicrosecondsAsMs(thinkTimeUs)} between operations${batches}`,
     `also: ${others}`,
     describeNetwork(settings),
     describeDisk(settings),
@@ -39,11 +39,11 @@ function describeNetwork({ network }: SimulationSettings): string {
   const faults = [
     loss > 0 ? `${formatPercent(loss)} lost` : null,
     duplication > 0 ? `${formatPercent(duplication)} duplicated` : null,
-    delay > 0 ? `${formatPercent(delay)} delayed by up to ${formatAsMs(delayMaxUs)}` : null,
+    delay > 0 ? `${formatPercent(delay)} delayed by up to ${formatMicrosecondsAsMs(delayMaxUs)}` : null,
     holdBack > 0 ? `${formatPercent(holdBack)} of those at cut links arrive later` : null,
     lateCalls > 0 ? `${formatPercent(lateCalls)} of answered calls arrive again` : null,
   ].filter((fault) => fault !== null);
-  const latency = `${formatAsMs(latencyMinUs)} to ${formatAsMs(latencyMaxUs)}`;
+  const latency = `${formatMicrosecondsAsMs(latencyMinUs)} to ${formatMicrosecondsAsMs(latencyMaxUs)}`;
   return `network: ${[latency, ...(faults.length === 0 ? ["nothing lost"] : faults)].join(", ")}`;
 }
 
@@ -51,9 +51,9 @@ function describeDisk({ disk }: SimulationSettings): string {
   const { latencyMinUs, latencyMaxUs, fsyncError, slow, slowMaxUs } = disk;
   const faults = [
     fsyncError > 0 ? `${formatPercent(fsyncError)} of fsyncs fail` : null,
-    slow > 0 ? `${formatPercent(slow)} of operations take up to ${formatAsMs(slowMaxUs)}` : null,
+    slow > 0 ? `${formatPercent(slow)} of operations take up to ${formatMicrosecondsAsMs(slowMaxUs)}` : null,
   ].filter((fault) => fault !== null);
-  const latency = `${formatAsMs(latencyMinUs)} to ${formatAsMs(latencyMaxUs)}`;
+  const latency = `${formatMicrosecondsAsMs(latencyMinUs)} to ${formatMicrosecondsAsMs(latencyMaxUs)}`;
   return `disk: ${[latency, ...(faults.length === 0 ? ["no errors"] : faults)].join(", ")}`;
 }
 
@@ -61,7 +61,7 @@ function describeFaults({ faults, faultEveryUs, faultsAtOnce, faultPhaseUs }: Si
   const kinds =
     faults.length === 0
       ? "none"
-      : `about every ${formatAsMs(faultEveryUs)} ${faultsAtOnce} of ${faults.join(", ")}`;
+      : `about every ${formatMicrosecondsAsMs(faultEveryUs)} ${faultsAtOnce} of ${faults.join(", ")}`;
   return `random faults, for ${faultPhaseUs / 1e6} s: ${kinds}`;
 }
 
@@ -83,7 +83,7 @@ function pluralize(number: number, one: string, many = `${one}s`): string {
   return `${number} ${number === 1 ? one : many}`;
 }
 
-function formatAsMs(us: number): string {
+function formatMicrosecondsAsMs(us: number): string {
   return `${us / 1000} ms`;
 }
 

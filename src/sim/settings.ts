@@ -4,7 +4,7 @@
  */
 import type { AutoCompactionRetention } from "../base/config/retention.ts";
 import { Random } from "../base/random.ts";
-import { MAX_SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import type { StoreTuning } from "../engine/kv/store/tuning.ts";
 import type { HistoryLimits } from "../engine/node/node-parts.ts";
 import {
@@ -162,7 +162,7 @@ interface SnapshotSettings {
 }
 
 /** A retry window larger than the number of calls in any run, so that servers never evict a call's result. */
-export const UNLIMITED_RETRY_WINDOW = 65_536;
+export const RETRY_WINDOW_FITTING_ALL_CALLS = 65_536;
 
 /** A time that no run reaches. */
 export const NEVER_US = 3_600_000_000;
@@ -250,7 +250,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
     },
     frontends: random.int(1, 3),
     frontendRestart: random.pick([0, 0.01, 0.1]),
-    retryWindow: random.pick([2, 8, UNLIMITED_RETRY_WINDOW, UNLIMITED_RETRY_WINDOW]),
+    retryWindow: random.pick([2, 8, RETRY_WINDOW_FITTING_ALL_CALLS, RETRY_WINDOW_FITTING_ALL_CALLS]),
     batchShare: random.pick([0, 0.1, 0.4]),
     faultsAtOnce: random.pick([1, 4]),
     swapShare: random.pick([0, 0.3]),
@@ -282,10 +282,10 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
 }
 
 /** Returns the cluster version at bootstrap: the latest, unless the run simulates an upgrade. */
-export function bootstrapVersionOption({ upgradeAtUs }: SimulationSettings): {
+export function firstClusterVersionOption({ upgradeAtUs }: SimulationSettings): {
   readonly firstVersion?: number;
 } {
-  return upgradeAtUs === 0 ? { firstVersion: MAX_SUPPORTED_VERSION } : {};
+  return upgradeAtUs === 0 ? { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION } : {};
 }
 
 /**

@@ -12,9 +12,9 @@
  * Some seeds run whole server processes instead: see `settingsFromSeed` and lifecycle/lifecycle.ts.
  */
 import { drainMicrotasks } from "bun:jsc";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import { Random } from "../base/random.ts";
-import { withThresholds } from "../engine/kv/store/tuning.ts";
+import { withAlgorithmThresholds } from "../engine/kv/store/tuning.ts";
 import { check, Violation, errorToViolation } from "./checks/violation.ts";
 import { FaultCounter } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
@@ -25,7 +25,7 @@ import { checkLinearizability } from "./linearizability/linearizability.ts";
 import {
   enabledFaults,
   settingsFromSeed,
-  UNLIMITED_RETRY_WINDOW,
+  RETRY_WINDOW_FITTING_ALL_CALLS,
   type SimulationSettings,
 } from "./settings.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "./trace.ts";
@@ -41,7 +41,7 @@ import { runRangeWorkload } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
-import { SMALL_THRESHOLDS } from "./world/small-thresholds.ts";
+import { SMALL_STORE_THRESHOLDS } from "./world/small-thresholds.ts";
 import { runTenantWorkload } from "./faults/targeted/tenants.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
@@ -90,7 +90,7 @@ const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
   const { seed, settings = settingsFromSeed(seed), onTrace = null } = options;
-  return withThresholds(settings.hasSmallThresholds ? SMALL_THRESHOLDS : {}, () => {
+  return withAlgorithmThresholds(settings.hasSmallThresholds ? SMALL_STORE_THRESHOLDS : {}, () => {
     if (settings.lifecycle !== null) return new LifecycleRun(seed, settings, onTrace).run();
     const simulation = new Simulation(options);
     return simulation.result(simulation.run());
@@ -107,7 +107,7 @@ class Simulation {
   readonly #cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
   /** The server in which the last event ran. */
-  #lastActiveServer: SimServer | null = null;
+  #serverOfLastEvent: SimServer | null = null;
   #failure: unknown = null;
   #eventCount = 0;
 
@@ -132,7 +132,7 @@ class Simulation {
       },
     };
     return createCluster(environment, {
-      onProcessCallbackRan: (server) => (this.#lastActiveServer = server),
+      onActionRanInServer: (server) => (this.#serverOfLastEvent = server),
       onCrashPoint: (server, point) => this.#randomFaults?.onCrashPoint(server, point),
       onStartRefused: (server) => this.#randomFaults?.onStartRefused(server),
       onFilesReplaced: (server) => this.#randomFaults?.onFilesReplaced(server),
@@ -146,7 +146,7 @@ class Simulation {
       this.#throwIfFailed();
       for (const server of this.#cluster.servers) server.start();
       const clients = this.#newClients();
-      const directClients = this.#newDirectClients();
+      const directClients = this.#startWorkloadClients();
       const watchers = range(this.#settings.watchers).map((id) => new SimWatcher(id, this.#cluster));
       this.#cluster.recordTraceEvent({
         subject: PHASE_EVENT_SUBJECT,
@@ -165,7 +165,7 @@ class Simulation {
       });
       healed.endFaults();
       awaitDamageDetection(healed);
-      healed.heal();
+      healed.convergeAndRepairMembers();
       runTenantWorkload(healed);
       injectTargetedFaults(healed);
       this.#checkFinalState();
@@ -201,14 +201,15 @@ class Simulation {
     const { random } = this.#cluster;
     const { clients, retryWindow } = this.#settings;
     const frontends = this.#newFrontends();
-    const kinds = retryWindow < UNLIMITED_RETRY_WINDOW ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
+    const kinds =
+      retryWindow < RETRY_WINDOW_FITTING_ALL_CALLS ? CLIENT_KINDS_FOR_SMALL_RETRY_WINDOW : CLIENT_KINDS;
     return range(clients).map((id) => {
       const frontend = random.pick(frontends);
       return new SimClient(id, random.pick(kinds), this.#cluster, this.#operationHistory, frontend);
     });
   }
 
-  #newDirectClients(): readonly DirectClient[] {
+  #startWorkloadClients(): readonly DirectClient[] {
     const { leaseholders, historians, administrators, rangeClients, contenders } = this.#settings;
     const begin = (name: string, work: (client: DirectClient) => Promise<void>): DirectClient => {
       const client = new DirectClient(name, this.#cluster);
@@ -244,16 +245,16 @@ class Simulation {
     this.#onStep?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
-      const action = defined(this.#timeline.advanceToNextAction(), "a cluster always has a timer");
+      const action = requireDefined(this.#timeline.advanceToNextAction(), "a cluster always has a timer");
       this.#eventCount += 1;
       check("Convergence", this.#eventCount < MAX_EVENTS, () => `more than ${MAX_EVENTS} events`);
       action();
       drainMicrotasks();
       this.#onStep?.(this.#cluster);
       this.#throwIfFailed();
-      if (this.#lastActiveServer === null) continue;
-      this.#checkAfterEvent(this.#lastActiveServer);
-      this.#lastActiveServer = null;
+      if (this.#serverOfLastEvent === null) continue;
+      this.#checkAfterEvent(this.#serverOfLastEvent);
+      this.#serverOfLastEvent = null;
       if (isDone()) return true;
     }
     return false;
@@ -266,7 +267,7 @@ class Simulation {
   #checkAfterEvent(server: SimServer): void {
     if (server.node === null) return;
     const { checks } = this.#cluster;
-    const status = checks.checkAfterEvent(checks.fullLogView(server.node));
+    const status = checks.checkAfterEvent(checks.nodeViewWithEvictedEntries(server.node));
     this.#trace.addToHash(server.id);
     this.#trace.addToHash(status.currentTerm);
     this.#trace.addToHash(status.commitIndex * 4096 + status.lastLogIndex);
@@ -276,7 +277,7 @@ class Simulation {
 
   #checkFinalState(): void {
     const { checks, servers } = this.#cluster;
-    const members = new Set(checks.configurations.committedConfiguration.map(({ id }) => id));
+    const members = new Set(checks.configurationTracker.committedConfiguration.map(({ id }) => id));
     const states = servers.flatMap(({ id, state }) =>
       state.kind === "running" && members.has(id)
         ? [{ id, digest: checks.stateMachineChecker.replicatedStateDigest(state.machine) }]

@@ -11,7 +11,7 @@ import { raftKvErrorOrRethrow, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { planCatchUp } from "./catch-up-plan.ts";
-import { followPreconditionError, requireRoot, STATUS_RPC } from "./rpc/calls.ts";
+import { standbyPreconditionError, requireRootPermissions, STATUS_RPC } from "./rpc/calls.ts";
 import { StandbyWriter } from "./claim.ts";
 import { readStandbyNotes } from "./notes.ts";
 import { fenceAlarmMemberId } from "./rpc/fence.ts";
@@ -19,18 +19,24 @@ import { isTransientFailure, type ClusterLink } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 import { FollowSession } from "./session.ts";
-import { connectSource, requireRecordedSource, sourceAccessOptions } from "./source.ts";
+import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { FenceWatch } from "./takeover/fence-watch.ts";
-import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./maintenance.ts";
+import { FencePoller } from "./takeover/fence-watch.ts";
+import {
+  compareAllKeysPeriodically,
+  pollFence,
+  copyLeasesPeriodically,
+  pollSourceMembers,
+  copyUsersPeriodically,
+} from "./maintenance.ts";
 
 const STATE_POLL_INTERVAL_MS = 250;
 /**
  * If the active agent writes nothing to the standby for this long, another agent replaces it as the writer. The timeout
  * is longer during a takeover.
  */
-const WRITER_FAILOVER_TIMEOUT_MS = 3000;
-const TAKEOVER_WRITER_TIMEOUT_MS = 15_000;
+const AGENT_FAILOVER_TIMEOUT_MS = 3000;
+const AGENT_FAILOVER_DURING_TAKEOVER_MS = 15_000;
 /**
  * The delays between attempts at startup. They are long because each attempt may log in at the source, and etcd writes
  * a log entry for every login.
@@ -41,16 +47,16 @@ const STOP_TIMEOUT_MS = 1000;
  * A starting agent assumes that it is in a crash loop if the stored `logEntriesMs` exceeds this value. That is the rate
  * limiter's debt for calls that add an entry to the source's log, such as the login at each start.
  */
-const CRASH_LOOP_BUCKET_LEVEL_MS = 20_000;
+const RATE_DEBT_IMPLYING_CRASH_LOOP_MS = 20_000;
 
 export class StandbyAgent {
   readonly #dependencies: FollowDependencies;
   readonly #standby: StandbyClient;
   readonly #stopCondition: ConditionVariable;
   readonly #failureLog: FailureLog;
-  readonly #fenceWatch = new FenceWatch();
+  readonly #fencePoller = new FencePoller();
   #writer: StandbyWriter | null = null;
-  #source: ClusterLink | null = null;
+  #sourceLink: ClusterLink | null = null;
 
   constructor(parts: FollowDependencies) {
     this.#dependencies = parts;
@@ -71,7 +77,7 @@ export class StandbyAgent {
         return await this.#tryToInitializeStandby();
       } catch (error) {
         const restMs = backoffMs(STARTUP_BACKOFF, attempts);
-        if (!isTransientFailure(error) || this.#stopCondition.hasEnded() || clock.nowMs() + restMs >= endMs)
+        if (!isTransientFailure(error) || this.#stopCondition.isClosed() || clock.nowMs() + restMs >= endMs)
           throw error;
         await this.#stopCondition.pause(restMs);
       }
@@ -80,7 +86,7 @@ export class StandbyAgent {
 
   async #tryToInitializeStandby(): Promise<void> {
     const parts = this.#dependencies;
-    const { state } = await this.#standby.readState();
+    const { state } = await this.#standby.fetchStandbyState();
     const { addresses: followed, advertisedAddresses } = readStandbyNotes(state).source;
     const { rateLimiterState } = readStandbyNotes(state).agent;
     const isKnown = [...followed, ...advertisedAddresses].some((address) =>
@@ -88,13 +94,14 @@ export class StandbyAgent {
     );
     // A supervisor may restart the agent after the takeover. Exit without an error, or the restarts would never end.
     if (isKnown && state?.isOpen === true) return;
-    if (state?.isOpen === true) throw notEmptyError("has taken over, and is no standby any more");
+    if (state?.isOpen === true)
+      throw clusterCannotBecomeStandbyError("has taken over, and is no standby any more");
     // Skip the startup checks if the agent is being restarted in a loop. The checks may log in at the source, and each
     // login adds an entry to the source's log.
     if (
       isKnown &&
       rateLimiterState &&
-      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > CRASH_LOOP_BUCKET_LEVEL_MS)
+      (rateLimiterState.sessionsMs > 0 || rateLimiterState.logEntriesMs > RATE_DEBT_IMPLYING_CRASH_LOOP_MS)
     )
       return;
     // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
@@ -104,20 +111,20 @@ export class StandbyAgent {
       throw error;
     });
     if (source === null || isKnown) return;
-    await requireRoot(source);
+    await requireRootPermissions(source);
     if ((await this.#standby.etcdClusterId()) === source.clusterId)
       throw new RaftKvError("invalidArgument", "the source and the standby are the same cluster");
     if (state !== null && state.loads > 0)
-      await requireRecordedSource(parts, source, state, "elsewhere", "copy");
+      await requireClusterIsRecordedSource(parts, source, state, "elsewhere", "copy");
     if (state !== null) return;
     try {
       const notes = { source: { addresses: parts.source.addresses, clusterId: source.clusterId } };
-      this.#writer = await StandbyWriter.acquire(parts, this.#standby, null, notes);
+      this.#writer = await StandbyWriter.acquireWriteAccess(parts, this.#standby, null, notes);
     } catch (error) {
       if (hasErrorName(error, "notEmpty"))
-        throw notEmptyError("is not empty: it has keys, a history, leases or users");
+        throw clusterCannotBecomeStandbyError("is not empty: it has keys, a history, leases or users");
       // The error is harmless if another agent has made the cluster a standby at the same time.
-      if ((await this.#standby.readState()).state === null) throw error;
+      if ((await this.#standby.fetchStandbyState()).state === null) throw error;
     }
   }
 
@@ -125,37 +132,37 @@ export class StandbyAgent {
   async run(): Promise<void> {
     const { source, log } = this.#dependencies;
     source.budget.throttlesAllCalls = true;
-    void this.#fenceWatch.run(
+    void this.#fencePoller.run(
       this.#dependencies,
       fenceAlarmMemberId(this.#standby.clusterId),
       this.#stopCondition,
     );
-    while (!this.#stopCondition.hasEnded()) {
+    while (!this.#stopCondition.isClosed()) {
       try {
         const state = await this.#waitUntilNoOtherWriter();
         if (state.isOpen) break;
         await this.#follow(state);
       } catch (error) {
-        if (this.#stopCondition.hasEnded()) return;
-        const restMs = this.#failureLog.recordFailure(error);
+        if (this.#stopCondition.isClosed()) return;
+        const restMs = this.#failureLog.recordAndGetBackoffMs(error);
         // End the backoff early if the source's fence is lifted. The source can then get new writes, and the agent must
         // record this in the standby before a takeover completes without those writes.
-        await this.#stopCondition.until(() => this.#fenceWatch.isFenceLifted, restMs);
-        if (this.#fenceWatch.isFenceLifted) await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
+        await this.#stopCondition.until(() => this.#fencePoller.isFenceLifted, restMs);
+        if (this.#fencePoller.isFenceLifted) await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
       }
     }
-    if (!this.#stopCondition.hasEnded())
+    if (!this.#stopCondition.isClosed())
       log.info("the standby has taken over, so there is nothing to follow");
     await this.stop();
   }
 
   async stop(): Promise<void> {
-    this.#stopCondition.end();
+    this.#stopCondition.close();
     const timer = this.#dependencies.clock.setTimer(STOP_TIMEOUT_MS, () => this.#standby[Symbol.dispose]());
-    const releasing = this.#writer?.release({
+    const releasing = this.#writer?.saveNotesAndReleaseWriteAccess({
       agent: { notFollowingReason: '"raftkv follow run" was stopped' },
     });
-    this.#source?.[Symbol.dispose]();
+    this.#sourceLink?.[Symbol.dispose]();
     await releasing;
     timer.cancel();
     this.#standby[Symbol.dispose]();
@@ -165,16 +172,16 @@ export class StandbyAgent {
     const { clock, log } = this.#dependencies;
     for (let [seen, seenMs] = ["", 0]; ; await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS)) {
       const askedMs = clock.nowMs();
-      const { state } = await this.#standby.readState();
-      const isSlow = clock.nowMs() - askedMs > WRITER_FAILOVER_TIMEOUT_MS / 3;
-      if (state === null || this.#stopCondition.hasEnded())
+      const { state } = await this.#standby.fetchStandbyState();
+      const isSlow = clock.nowMs() - askedMs > AGENT_FAILOVER_TIMEOUT_MS / 3;
+      if (state === null || this.#stopCondition.isClosed())
         throw new RaftKvError("unavailable", "the cluster is no standby");
       const { hasReleasedWriteAccess, reportedAtMs } = readStandbyNotes(state).agent;
-      this.#fenceWatch.standbyState = state;
-      if (phaseOf(state).name !== "sealed") this.#fenceWatch.isFenceLifted = false;
-      if (this.#fenceWatch.isFenceLifted) {
+      this.#fencePoller.standbyState = state;
+      if (phaseOf(state).name !== "sealed") this.#fencePoller.isFenceLifted = false;
+      if (this.#fencePoller.isFenceLifted) {
         this.#writer?.[Symbol.dispose]();
-        this.#writer = await StandbyWriter.acquire(this.#dependencies, this.#standby, state);
+        this.#writer = await StandbyWriter.acquireWriteAccess(this.#dependencies, this.#standby, state);
         await this.#writer.saveNotes({}, { kind: "changed" });
         continue;
       }
@@ -184,8 +191,8 @@ export class StandbyAgent {
       if (state.isOpen || isReleased || state.agent === this.#writer?.agentId) return state;
 
       const silenceMs = isTakingOver(phaseOf(state))
-        ? TAKEOVER_WRITER_TIMEOUT_MS
-        : WRITER_FAILOVER_TIMEOUT_MS;
+        ? AGENT_FAILOVER_DURING_TAKEOVER_MS
+        : AGENT_FAILOVER_TIMEOUT_MS;
       const step = `${state.agent} ${state.sequence}`;
       // An old `reportedAtMs` does not prove that the other agent is dead: clocks may differ, or a slow standby may
       // have delayed the report. So also require that this agent has itself seen no new write for a while.
@@ -200,54 +207,58 @@ export class StandbyAgent {
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#dependencies;
     this.#writer?.[Symbol.dispose]();
-    const writer = (this.#writer = await StandbyWriter.acquire(parts, this.#standby, state));
+    const writer = (this.#writer = await StandbyWriter.acquireWriteAccess(parts, this.#standby, state));
     try {
       const { budget } = parts.source;
       // Wait until the rate limiter allows another connection to the source. "follow run --reload" ends the wait by
       // replacing this agent as the standby's writer.
       while (
-        budget.reconnectWaitMs > 0 &&
+        budget.waitBeforeReconnectMs > 0 &&
         writer.failure === null &&
-        !this.#fenceWatch.isFenceLifted &&
-        !this.#stopCondition.hasEnded()
+        !this.#fencePoller.isFenceLifted &&
+        !this.#stopCondition.isClosed()
       )
         await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
-      await writer.requireFreeSpace();
-      using source = (this.#source = await connectSource(
+      await writer.requireFreeSpaceByTestWrite();
+      using source = (this.#sourceLink = await connectSource(
         sourceAccessOptions(parts, state),
         parts.clock,
         this.#stopCondition,
       ));
-      budget.recordConnection();
+      budget.increaseReconnectBackoff();
       await writer.saveNotes();
       const { watchAfterRevision, initialTask } = await planCatchUp({ dependencies: parts, source, writer });
       const session = new FollowSession({ dependencies: parts, source, writer }, watchAfterRevision);
       await session.run(
         initialTask,
-        pollLeases,
-        pollUsers,
+        copyLeasesPeriodically,
+        copyUsersPeriodically,
         pollSourceMembers,
-        comparePeriodically,
+        compareAllKeysPeriodically,
         pollFence,
         async () => {
           parts.log.info("following the source", { member: source.address, revision: writer.state.revision });
-          await session.pause(WRITER_FAILOVER_TIMEOUT_MS);
+          await session.pause(AGENT_FAILOVER_TIMEOUT_MS);
           this.#failureLog.recordSuccess();
           await session.pause(Infinity);
         },
       );
     } catch (error) {
-      if (await this.#storeFailure(writer, raftKvErrorOrRethrow(error))) throw error;
+      if (await this.#trySaveErrorInStandby(writer, raftKvErrorOrRethrow(error))) throw error;
     }
   }
 
   /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent has become the standby's writer. */
-  async #storeFailure(writer: StandbyWriter, error: RaftKvError): Promise<boolean> {
+  async #trySaveErrorInStandby(writer: StandbyWriter, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
-    if (await writer.release({ agent: { notFollowingReason: fault } })) return true;
-    const now = await this.#standby.requireState();
+    if (await writer.saveNotesAndReleaseWriteAccess({ agent: { notFollowingReason: fault } })) return true;
+    const now = await this.#standby.fetchStandbyStateOrFail();
     if (now.agent !== writer.agentId) return false;
-    const next = (this.#writer = await StandbyWriter.acquire(this.#dependencies, this.#standby, now));
+    const next = (this.#writer = await StandbyWriter.acquireWriteAccess(
+      this.#dependencies,
+      this.#standby,
+      now,
+    ));
     const { phase } = writer;
     if (now.loads === writer.state.loads) {
       next.updateNotes({ progress: { sourceRevision: writer.notes.progress.sourceRevision } });
@@ -257,14 +268,16 @@ export class StandbyAgent {
     // The error "misfit" shows that the two clusters differ. The standby returns it if a copied key's revisions or
     // version are inconsistent with the data that it already has.
     if (hasErrorName(error, "misfit"))
-      next.updateNotes({ comparison: { mismatchRevision: now.revision, mismatchAddress: "" } });
-    await next.release({
+      next.updateNotes({ comparison: { mismatchRevision: now.revision, mismatchingSourceAddress: "" } });
+    await next.saveNotesAndReleaseWriteAccess({
       agent: { notFollowingReason: fault, lastConnectionError: writer.notes.agent.lastConnectionError },
     });
     return true;
   }
 }
 
-function notEmptyError(what: string): RaftKvError {
-  return followPreconditionError(`the cluster at --address ${what}. Only a new cluster can become a standby`);
+function clusterCannotBecomeStandbyError(what: string): RaftKvError {
+  return standbyPreconditionError(
+    `the cluster at --address ${what}. Only a new cluster can become a standby`,
+  );
 }

@@ -13,7 +13,7 @@ import type { KeyRecordHeader } from "../engine/kv/store/value-segment.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST, countKeysAtRevision } from "./rpc/calls.ts";
 import type { StandbyWriter } from "./claim.ts";
-import { lastChangedKeys } from "./continuation.ts";
+import { fetchLastChangedKeys } from "./continuation.ts";
 import { LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
@@ -29,8 +29,8 @@ interface SampledKeyVersion extends Pick<
   readonly key: string;
 }
 
-interface SnapshotSamples {
-  readonly samples: readonly SampledKeyVersion[];
+interface SampleOfSnapshotKeys {
+  readonly keyVersions: readonly SampledKeyVersion[];
   /** The highest revision, up to the standby's, at which a key in the snapshot was created or modified. */
   readonly lastCommonRevision: number;
 }
@@ -44,16 +44,16 @@ interface SnapshotSamples {
 type SnapshotAncestry = "kin" | "unproven" | "other";
 
 /** Checks whether the snapshot descends from the standby's data. Rejects with RaftKvError. */
-export async function checkSnapshotAncestry(
+export async function checkSnapshotDescendsFromStandby(
   snapshot: SourceSnapshot,
   writer: StandbyWriter,
 ): Promise<SnapshotAncestry> {
-  const { samples, lastCommonRevision } = await sampleSnapshotKeys(snapshot, writer);
-  if (!(await samplesMatchStandby(samples, snapshot, writer))) return "other";
+  const { keyVersions, lastCommonRevision } = await sampleSnapshotKeys(snapshot, writer);
+  if (!(await samplesMatchStandby(keyVersions, snapshot, writer))) return "other";
   const { keys, hasNewKey } = await keysChangedAfter(lastCommonRevision, writer);
   // The standby has a put after `lastCommonRevision` for each of `keys`. If the snapshot has only an older version of
   // such a key, the source has lost that put.
-  for await (const [{ key, version, modRevision }] of snapshot.versions())
+  for await (const [{ key, version, modRevision }] of snapshot.keyVersions())
     if (version > 0 && modRevision <= lastCommonRevision && keys.has(key.toString("latin1"))) return "other";
   return hasNewKey ? "unproven" : "kin";
 }
@@ -113,7 +113,7 @@ async function samplesMatchStandby(
 }
 
 async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
-  for await (const [{ version }] of snapshot.versions()) if (version > 0) return true;
+  for await (const [{ version }] of snapshot.keyVersions()) if (version > 0) return true;
   return false;
 }
 
@@ -121,13 +121,16 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
  * Samples keys of the snapshot that should also exist in the standby. It picks the keys whose mod revision is closest
  * to the standby's revision, and the keys that the standby changed most recently.
  */
-async function sampleSnapshotKeys(snapshot: SourceSnapshot, writer: StandbyWriter): Promise<SnapshotSamples> {
+async function sampleSnapshotKeys(
+  snapshot: SourceSnapshot,
+  writer: StandbyWriter,
+): Promise<SampleOfSnapshotKeys> {
   const { revision } = writer.state;
-  const changed = new Set((await lastChangedKeys(writer)).map(({ key }) => key.toString("latin1")));
+  const changed = new Set((await fetchLastChangedKeys(writer)).map(({ key }) => key.toString("latin1")));
   const samples = new Map<string, SampledKeyVersion>();
   const nearest = new Set<string>();
   let [later, common] = [0, 1];
-  for await (const [head] of snapshot.versions()) {
+  for await (const [head] of snapshot.keyVersions()) {
     const { createRevision, modRevision, version, valueChecksum } = head;
     const key = head.key.toString("latin1");
     // Among a key's versions up to the standby's revision, sample only the newest. The snapshot may still contain older
@@ -141,5 +144,5 @@ async function sampleSnapshotKeys(snapshot: SourceSnapshot, writer: StandbyWrite
     const [oldest = ""] = nearest;
     if (nearest.size > SAMPLED_KEY_COUNT && nearest.delete(oldest)) samples.delete(oldest);
   }
-  return { samples: [...samples.values()], lastCommonRevision: common };
+  return { keyVersions: [...samples.values()], lastCommonRevision: common };
 }

@@ -9,13 +9,13 @@ import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
 import { revisionByteLength, type RevisionChanges } from "./rpc/changes.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
-const BATCHES_IN_MEMORY = 8;
+const MAX_BATCHES_IN_MEMORY = 8;
 const MAX_SPILL_FILE_BYTES = 1024 ** 3;
 const REVISION_FIELD_NUMBER = 1;
 const ITEM_FIELD_NUMBER = 2;
 
 /** The revisions that are written to the standby together. */
-interface Batch {
+interface RevisionBatch {
   changes: RevisionChanges[];
   bytes: number;
   /** The batch's offset in the temporary file, or null while the batch is in memory. */
@@ -23,11 +23,11 @@ interface Batch {
 }
 
 /** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
-export class Backlog implements AsyncDisposable {
+export class RevisionBacklog implements AsyncDisposable {
   readonly #dependencies: Pick<FollowDependencies, "maxWriteBytes" | "createScratchFile">;
-  readonly #batches: Batch[] = [];
-  /** The batch that `closeBatch` has closed, which accepts no more revisions. */
-  #closedBatch: Batch | undefined;
+  readonly #batches: RevisionBatch[] = [];
+  /** The batch that `closeLastBatchAndCountBatches` has closed, which accepts no more revisions. */
+  #batchClosedToAppends: RevisionBatch | undefined;
   #spillFile: ScratchFile | null = null;
 
   constructor(parts: Pick<FollowDependencies, "maxWriteBytes" | "createScratchFile">) {
@@ -43,7 +43,7 @@ export class Backlog implements AsyncDisposable {
     const [last, bytes] = [this.#batches.at(-1), revisionByteLength(changes)];
     if (
       last !== undefined &&
-      last !== this.#closedBatch &&
+      last !== this.#batchClosedToAppends &&
       last.bytes + bytes <= this.#dependencies.maxWriteBytes
     ) {
       last.changes.push(changes);
@@ -52,12 +52,12 @@ export class Backlog implements AsyncDisposable {
     }
     this.#batches.push({ changes: [changes], bytes, offset: null });
     if (last === undefined) await this[Symbol.asyncDispose]();
-    else if (this.batchCount > BATCHES_IN_MEMORY) await this.#spill(last);
+    else if (this.batchCount > MAX_BATCHES_IN_MEMORY) await this.#spill(last);
   }
 
   /** Closes the last batch, so that later revisions begin a new one. Returns the number of batches. */
-  closeBatch(): number {
-    this.#closedBatch = this.#batches.at(-1);
+  closeLastBatchAndCountBatches(): number {
+    this.#batchClosedToAppends = this.#batches.at(-1);
     return this.batchCount;
   }
 
@@ -70,7 +70,7 @@ export class Backlog implements AsyncDisposable {
     const cursor = new MessageCursor(bytes);
     for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
       if (tag === integerTag(REVISION_FIELD_NUMBER))
-        batch.changes.push({ revision: cursor.readLongVarint(), items: [] });
+        batch.changes.push({ revision: cursor.readVarint64(), items: [] });
       else batch.changes.at(-1)?.items.push(cursor.readBytes());
     }
     return batch.changes;
@@ -81,7 +81,7 @@ export class Backlog implements AsyncDisposable {
     this.#spillFile = null;
   }
 
-  async #spill(batch: Batch): Promise<void> {
+  async #spill(batch: RevisionBatch): Promise<void> {
     const file = (this.#spillFile ??= await this.#dependencies.createScratchFile());
     if (file.size > MAX_SPILL_FILE_BYTES)
       throw new RaftKvError(

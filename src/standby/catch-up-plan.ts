@@ -4,16 +4,21 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision, followPreconditionError } from "./rpc/calls.ts";
+import { latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { corruptAlarmMemberIds, fenceAlarmMemberId } from "./rpc/fence.ts";
 import type { FollowContext } from "./claim.ts";
 import { compareHistories } from "./continuation.ts";
-import { catchUpFromSnapshot, stopFollowing, followingStoppedError, loadSourceSnapshot } from "./loading.ts";
+import {
+  catchUpFromSnapshot,
+  stopFollowingAndCreateError,
+  stoppedFollowingSourceError,
+  loadSourceSnapshot,
+} from "./loading.ts";
 import { estimateBacklogBytes, hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 import type { FollowTask } from "./session.ts";
-import { snapshotWaitMs } from "./snapshot.ts";
-import { requireRecordedSource } from "./source.ts";
-import { invalidateAuthVersion, hasUsers } from "./users.ts";
+import { waitBeforeNextSnapshotMs } from "./snapshot.ts";
+import { requireClusterIsRecordedSource } from "./source.ts";
+import { forceRecheckOfUsers, hasUsers } from "./users.ts";
 
 const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
 
@@ -36,7 +41,7 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   // address that belongs to no known member, while other addresses in SOURCE do. The operator has probably listed that
   // address by mistake.
   const isListedWithMembers = !isMember(source.address) && dependencies.source.addresses.some(isMember);
-  await requireRecordedSource(
+  await requireClusterIsRecordedSource(
     dependencies,
     source,
     writer.state,
@@ -48,27 +53,33 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   const verdict = await compareHistories(source, writer);
   // Before acting on a mismatch, make sure that the connected cluster is the real source. A copy of the source, such as
   // one restored for a drill, must not make the standby stop following or reload its data.
-  if (verdict !== "continued") await requireRecordedSource(dependencies, source, writer.state, "stranger");
+  if (verdict !== "continued")
+    await requireClusterIsRecordedSource(dependencies, source, writer.state, "stranger");
   if (verdict === "continued" ? await hasSourceLostAllUsers(context) : latest === 1)
-    throw stopFollowing(writer, "the source has come back empty");
-  if (verdict === "parted") throw stopFollowing(writer, DIVERGED_MESSAGE);
+    throw stopFollowingAndCreateError(writer, "the source has come back empty");
+  if (verdict === "parted") throw stopFollowingAndCreateError(writer, DIVERGED_MESSAGE);
   if (verdict === "different") {
     writer.updateNotes({
-      comparison: { mismatchRevision: writer.state.revision, mismatchAddress: source.address },
+      comparison: { mismatchRevision: writer.state.revision, mismatchingSourceAddress: source.address },
     });
-    throw stopFollowing(writer, `the source at ${source.address} has the same changes, but other keys`);
+    throw stopFollowingAndCreateError(
+      writer,
+      `the source at ${source.address} has the same changes, but other keys`,
+    );
   }
   writer.recordSourceRevision(latest);
-  return verdict === "compacted" ? planAfterCompaction(context) : planForSameHistory(context);
+  return verdict === "compacted" ? planCatchUpFromCompactedSource(context) : planForSameHistory(context);
 }
 
-async function planAfterCompaction(context: FollowContext): Promise<CatchUpPlan> {
+async function planCatchUpFromCompactedSource(context: FollowContext): Promise<CatchUpPlan> {
   const { writer } = context;
   const { phase } = writer;
   if (phase.name === "held")
-    throw phase.reason ? followPreconditionError(phase.reason) : stopFollowing(writer, DIVERGED_MESSAGE);
+    throw phase.reason
+      ? standbyPreconditionError(phase.reason)
+      : stopFollowingAndCreateError(writer, DIVERGED_MESSAGE);
   if (writer.notes.comparison.mismatchRevision > 0)
-    throw followingStoppedError("a comparison has found a difference");
+    throw stoppedFollowingSourceError("a comparison has found a difference");
   return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "compacted"));
 }
 
@@ -82,10 +93,9 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
   if ((await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
   writer.updateNotes({ source: { addresses: dependencies.source.addresses } });
-  if (writer.phase.name === "following" && !hasSameLeader(sourcePosition, now))
-    invalidateAuthVersion(context);
+  if (writer.phase.name === "following" && !hasSameLeader(sourcePosition, now)) forceRecheckOfUsers(context);
   const bytes = estimateBacklogBytes(sourcePosition, now, now.revision - own, meanRevisionBytes);
-  if (bytes > dependencies.source.budget.loadLimits.maxWatchBacklogBytes)
+  if (bytes > dependencies.source.budget.sourceLoadLimits.maxWatchBacklogBytes)
     return planSnapshotCatchUp(context, catchUpFromSnapshot);
   // Copy the users first. Otherwise a user whose permission was revoked at the source could read the new revisions from
   // the standby.
@@ -93,7 +103,7 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
 }
 
 async function planSnapshotCatchUp(context: FollowContext, prepare: FollowTask): Promise<CatchUpPlan> {
-  const waitMs = await snapshotWaitMs(context, "keys");
+  const waitMs = await waitBeforeNextSnapshotMs(context, "keys");
   if (waitMs <= 0) return { watchAfterRevision: await latestRevision(context.source), initialTask: prepare };
   const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
   const { lastConnectionError } = context.writer.notes.agent;

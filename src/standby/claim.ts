@@ -8,23 +8,23 @@
  * writer.
  */
 import { ConditionVariable } from "../backup/agent/condition.ts";
-import { assert, defined } from "../base/assert.ts";
+import { assert, requireDefined } from "../base/assert.ts";
 import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import { hasErrorName } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { encodeLeaseItem } from "../engine/kv/standby/items.ts";
+import { encodeCopiedLease } from "../engine/kv/standby/items.ts";
 import {
   EMPTY_STANDBY_STEP,
   encodeStandbyStep,
   type StandbyStep,
 } from "../engine/kv/standby/standby-step.ts";
-import { raftCodecOf } from "../net/wire/definition.ts";
+import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { LINK_CALL_TIMEOUT_MS, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 import { readStandbyNotes, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
-import { nextPhase, type PhaseEvent, type Phase } from "./phase.ts";
+import { nextPhase, type StandbyPhaseEvent, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
 const STANDBY_WRITE_RPC = typedRpc("raft.Standby", "TakeStep");
@@ -34,7 +34,7 @@ const HEARTBEAT_INTERVAL_MS = 1000;
  * agent's writes until it has applied all chunks.
  */
 const TIMEOUT_PER_CHUNK_MS = 1000;
-const MAX_ACQUIRE_ATTEMPTS = 10;
+const MAX_ATTEMPTS_TO_GET_WRITE_ACCESS = 10;
 /** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
 const WRITE_PROBE_LEASE_ID = 0x52414654_524f4f4dn;
 
@@ -61,7 +61,7 @@ export class StandbyWriter implements Disposable {
   #notes: Notes = readStandbyNotes(null);
   /** The standby's wall-clock time minus the local clock. */
   #standbyClockOffsetMs = 0;
-  #lastWrite: Promise<unknown> = Promise.resolve();
+  #writeQueueTail: Promise<unknown> = Promise.resolve();
 
   private constructor(parts: FollowDependencies, standby: StandbyClient) {
     this.#dependencies = parts;
@@ -74,7 +74,7 @@ export class StandbyWriter implements Disposable {
    * Makes this agent the standby's only writer, in place of the agent named in `former`. From then on, this agent
    * stores its progress every second, as a heartbeat. Rejects with RaftKvError.
    */
-  static async acquire(
+  static async acquireWriteAccess(
     parts: FollowDependencies,
     standby: StandbyClient,
     former: StandbyState | null,
@@ -85,7 +85,10 @@ export class StandbyWriter implements Disposable {
     writer.#notes = readStandbyNotes(writer.state);
     const { rateLimiterState, reportedAtMs } = writer.notes.agent;
     if (rateLimiterState)
-      parts.source.budget.restoreState(rateLimiterState, Math.max(0, writer.standbyTimeMs - reportedAtMs));
+      parts.source.budget.restoreState(
+        rateLimiterState,
+        Math.max(0, writer.standbyWallClockMs - reportedAtMs),
+      );
     writer.updateNotes({ agent: { hasReleasedWriteAccess: false } });
     await writer.saveNotes(update, { kind: "loadGivenUp" });
     void writer.#sendHeartbeats().catch(nullIfRaftKvError);
@@ -93,16 +96,22 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Like `acquire`, but for an operator's command, which may race with a running agent. The agent registers as the
+   * Like `acquireWriteAccess`, but for an operator's command, which may race with a running agent. The agent registers as the
    * writer whenever it reconnects. If it does so between this method's read and write, the method tries again.
    */
-  static async acquireWithRetries(parts: FollowDependencies, standby: StandbyClient): Promise<StandbyWriter> {
+  static async acquireWriteAccessWithRetries(
+    parts: FollowDependencies,
+    standby: StandbyClient,
+  ): Promise<StandbyWriter> {
     for (let attempts = 1; ; attempts++) {
-      const former = await standby.requireState();
+      const former = await standby.fetchStandbyStateOrFail();
       try {
-        return await StandbyWriter.acquire(parts, standby, former);
+        return await StandbyWriter.acquireWriteAccess(parts, standby, former);
       } catch (error) {
-        if (attempts === MAX_ACQUIRE_ATTEMPTS || (await standby.requireState()).agent === former.agent)
+        if (
+          attempts === MAX_ATTEMPTS_TO_GET_WRITE_ACCESS ||
+          (await standby.fetchStandbyStateOrFail()).agent === former.agent
+        )
           throw error;
       }
     }
@@ -119,11 +128,11 @@ export class StandbyWriter implements Disposable {
 
   /** The state that the standby returned for the last write. */
   get state(): StandbyState {
-    return defined(this.#state, "a claim begins with a step");
+    return requireDefined(this.#state, "a claim begins with a step");
   }
 
   /** The standby's time of day. */
-  get standbyTimeMs(): number {
+  get standbyWallClockMs(): number {
     return Math.floor(this.#dependencies.clock.nowMs() + this.#standbyClockOffsetMs);
   }
 
@@ -131,7 +140,7 @@ export class StandbyWriter implements Disposable {
     this.#notes = updatedNotes(this.#notes, update);
   }
 
-  applyPhaseEvent(phaseEvent: PhaseEvent | undefined): void {
+  applyPhaseEvent(phaseEvent: StandbyPhaseEvent | undefined): void {
     if (phaseEvent) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, phaseEvent) };
   }
 
@@ -145,16 +154,16 @@ export class StandbyWriter implements Disposable {
     if (sourceRevision > this.state.revision) this.applyPhaseEvent({ kind: "changed" });
   }
 
-  saveNotes(update: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
+  saveNotes(update: NotesUpdate = {}, phaseEvent?: StandbyPhaseEvent): Promise<void> {
     this.updateNotes(update);
     this.applyPhaseEvent(phaseEvent);
     return this.write({});
   }
 
   /** Rejects with RaftKvError if the standby has no free space, so that no data is fetched from the source in vain. */
-  async requireFreeSpace(): Promise<void> {
+  async requireFreeSpaceByTestWrite(): Promise<void> {
     try {
-      await this.write({ items: encodeLeaseItem({ id: WRITE_PROBE_LEASE_ID, ttlSeconds: 0 }) });
+      await this.write({ items: encodeCopiedLease({ id: WRITE_PROBE_LEASE_ID, ttlSeconds: 0 }) });
     } catch (error) {
       if (!hasErrorName(error, "noSpace")) throw error;
       const advice =
@@ -167,7 +176,7 @@ export class StandbyWriter implements Disposable {
    * Sends one write to the standby, after all earlier writes have ended. If the write succeeds, `outcome` is applied to
    * the notes, and `phaseEvent` is applied to the phase. Rejects with RaftKvError.
    */
-  write(step: StandbyWrite, outcome: NotesUpdate = {}, phaseEvent?: PhaseEvent): Promise<void> {
+  write(step: StandbyWrite, outcome: NotesUpdate = {}, phaseEvent?: StandbyPhaseEvent): Promise<void> {
     assert(
       (step.action === "load") === (phaseEvent?.kind === "loaded"),
       "a load and its phase are stored together",
@@ -176,8 +185,8 @@ export class StandbyWriter implements Disposable {
       (step.action === "open") === (phaseEvent?.kind === "opened"),
       "an opening and its phase are stored together",
     );
-    const taken = this.#lastWrite.then(() => this.#sendWrite(step, outcome, phaseEvent));
-    this.#lastWrite = taken.catch((error: unknown) => (this.failure ??= raftKvErrorOrRethrow(error)));
+    const taken = this.#writeQueueTail.then(() => this.#sendWrite(step, outcome, phaseEvent));
+    this.#writeQueueTail = taken.catch((error: unknown) => (this.failure ??= raftKvErrorOrRethrow(error)));
     return taken;
   }
 
@@ -202,26 +211,26 @@ export class StandbyWriter implements Disposable {
    * Gives up the right to write to the standby, so that another agent can take it at once. Resolves to whether the
    * final progress was stored.
    */
-  async release(
+  async saveNotesAndReleaseWriteAccess(
     update: NotesUpdate = {},
-    phaseEvent: PhaseEvent = { kind: "loadGivenUp" },
+    phaseEvent: StandbyPhaseEvent = { kind: "loadGivenUp" },
   ): Promise<boolean> {
-    this.#heartbeatCondition.end();
+    this.#heartbeatCondition.close();
     this.updateNotes(update);
     const saving = this.saveNotes({ agent: { hasReleasedWriteAccess: true } }, phaseEvent);
-    this.#lastWrite = this.#lastWrite.then(() => this[Symbol.dispose]());
+    this.#writeQueueTail = this.#writeQueueTail.then(() => this[Symbol.dispose]());
     return (await saving.catch(nullIfRaftKvError)) !== null;
   }
 
   [Symbol.dispose](): void {
-    this.#heartbeatCondition.end();
+    this.#heartbeatCondition.close();
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
   async #sendWrite(
     step: StandbyWrite,
     outcome: NotesUpdate,
-    phaseEvent: PhaseEvent | undefined,
+    phaseEvent: StandbyPhaseEvent | undefined,
   ): Promise<void> {
     if (this.failure !== null) throw this.failure;
     const { agentId, standby } = this;
@@ -229,10 +238,10 @@ export class StandbyWriter implements Disposable {
     const phase = phaseEvent ? nextPhase(this.phase, phaseEvent) : this.phase;
     // The write that registers the agent ("claim") stores no progress, so it must not mark the rate limiter's state as
     // saved.
-    const cost = step.action === "claim" ? null : source.budget.saveState();
+    const cost = step.action === "claim" ? null : source.budget.captureStateForSaving();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
-    const notes = raftCodecOf("raft.StandbyNotes")
-      .encode({ ...stored, cost, reportedMs: this.standbyTimeMs })
+    const notes = codecOfNativeMessage("raft.StandbyNotes")
+      .encode({ ...stored, cost, reportedMs: this.standbyWallClockMs })
       .toString("base64");
     const sequence = (this.#state?.sequence ?? 0) + 1;
     const request = {
@@ -257,7 +266,7 @@ export class StandbyWriter implements Disposable {
     for (;;) {
       const { sequence } = this.state;
       await this.#heartbeatCondition.pause(HEARTBEAT_INTERVAL_MS);
-      if (this.#heartbeatCondition.hasEnded()) return;
+      if (this.#heartbeatCondition.isClosed()) return;
       if (sequence === this.state.sequence) await this.saveNotes();
     }
   }

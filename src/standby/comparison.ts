@@ -9,7 +9,7 @@ import { keyReadCostBytes, isResponseTooLarge, LONG_CALL_TIMEOUT_MS, type Cluste
 
 const MAX_PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;
-const FIRST_PAGE_KEYS = 64;
+const FIRST_PAGE_KEY_LIMIT = 64;
 
 export class KeyspaceComparison {
   /** The first key that differs, or null if no difference has been found. */
@@ -18,7 +18,7 @@ export class KeyspaceComparison {
   readonly #source: ClusterLink;
   readonly #standby: RpcTarget;
   #nextKey: Buffer = ALL_KEYS_REQUEST.key;
-  #pageKeyLimit = FIRST_PAGE_KEYS;
+  #pageKeyLimit = FIRST_PAGE_KEY_LIMIT;
 
   constructor(source: ClusterLink, standby: RpcTarget) {
     this.#source = source;
@@ -29,7 +29,7 @@ export class KeyspaceComparison {
    * Resolves to whether both clusters have the same keys at `revision`. `pages` selects whether to compare all keys or
    * only the first page.
    */
-  async isEqual(revision: Revision, pages: "first" | "all"): Promise<boolean> {
+  async compareForEquality(revision: Revision, pages: "first" | "all"): Promise<boolean> {
     await this.compareNextPage(revision);
     if (pages === "all") while (!this.isFinished) await this.compareNextPage(revision);
     return this.firstDifferingKey === null;

@@ -8,7 +8,7 @@
  */
 import { isCompacted } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { decodeStepItems } from "../engine/kv/standby/items.ts";
+import { decodeCopiedVersionsAndLeases } from "../engine/kv/standby/items.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { latestRevision } from "./rpc/calls.ts";
 import { changesAfter, WatchCompactedError } from "./rpc/changes.ts";
@@ -29,7 +29,7 @@ const COMPARED_KEYS_PER_REVISION = 4;
  * limit. A source with a new leader needs a more thorough check, because it may have been restored from a backup.
  * `otherLeader` is therefore long enough for all reads, even at a round trip of 50 ms.
  */
-const COMPARE_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
+const HISTORY_COMPARISON_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
 /**
  * How the source's history relates to the standby's:
@@ -38,7 +38,7 @@ const COMPARE_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
  * - "parted": the histories have diverged.
  * - "different": the last changes match, but other keys differ.
  */
-export type HistoryVerdict = "continued" | "compacted" | "parted" | "different";
+export type HistoryComparisonResult = "continued" | "compacted" | "parted" | "different";
 
 interface ChangedKey {
   readonly key: Buffer;
@@ -46,22 +46,26 @@ interface ChangedKey {
 }
 
 /** Compares the source's history with the standby's. Rejects with RaftKvError. */
-export async function compareHistories(source: ClusterLink, writer: StandbyWriter): Promise<HistoryVerdict> {
+export async function compareHistories(
+  source: ClusterLink,
+  writer: StandbyWriter,
+): Promise<HistoryComparisonResult> {
   const { standby, state, notes } = writer;
   const latest = await latestRevision(source);
   if (source.clusterId !== notes.source.clusterId || latest < state.revision) return "parted";
   const now = await readSourcePosition(source);
   const isSuspect = writer.phase.name === "held" || !hasSameLeader(notes.progress.sourcePosition, now);
-  const overlap = await compareLastChanges(
+  const overlap = await compareLastChangesWithSource(
     source,
     writer,
-    COMPARE_TIMEOUT_MS[isSuspect ? "otherLeader" : "sameLeader"],
+    HISTORY_COMPARISON_TIMEOUT_MS[isSuspect ? "otherLeader" : "sameLeader"],
   );
   if (overlap === "differs") return "parted";
   const comparison = new KeyspaceComparison(source, standby);
   try {
     const needsAllKeys = overlap === "short" && isSuspect;
-    if (await comparison.isEqual(state.revision, needsAllKeys ? "all" : "first")) return "continued";
+    if (await comparison.compareForEquality(state.revision, needsAllKeys ? "all" : "first"))
+      return "continued";
     return overlap === "short" ? "parted" : "different";
   } catch (error) {
     if (!isCompacted(error)) throw error;
@@ -80,24 +84,25 @@ export async function compareHistories(source: ClusterLink, writer: StandbyWrite
  *
  * The keys are read one by one, because a watch of these revisions would make etcd decode all later revisions too.
  */
-async function compareLastChanges(
+async function compareLastChangesWithSource(
   source: ClusterLink,
   writer: StandbyWriter,
   ms: number,
 ): Promise<"long" | "short" | "differs"> {
-  const changed = await lastChangedKeys(writer);
-  const endMs = writer.standbyTimeMs + ms;
+  const changed = await fetchLastChangedKeys(writer);
+  const endMs = writer.standbyWallClockMs + ms;
   let hasHitCompaction = false;
   for (const [count, { key, revision }] of changed.entries()) {
     const isSame: boolean | null = hasHitCompaction
       ? null
-      : await isKeyEqualAtRevision(source, writer, { key, revision });
+      : await isKeySameInBothClusters(source, writer, { key, revision });
     hasHitCompaction = isSame === null;
     // If the revision of this change has been compacted, compare the key at the standby's current revision instead.
     const outcome =
-      isSame ?? (await isKeyEqualAtRevision(source, writer, { key, revision: writer.state.revision }));
+      isSame ?? (await isKeySameInBothClusters(source, writer, { key, revision: writer.state.revision }));
     if (outcome === false) return "differs";
-    if (outcome === null || (count >= COMPARED_REVISION_COUNT / 8 && writer.standbyTimeMs > endMs)) break;
+    if (outcome === null || (count >= COMPARED_REVISION_COUNT / 8 && writer.standbyWallClockMs > endMs))
+      break;
   }
   return hasHitCompaction || new Set(changed.map(({ revision }) => revision)).size < COMPARED_REVISION_COUNT
     ? "short"
@@ -105,7 +110,7 @@ async function compareLastChanges(
 }
 
 /** Resolves to whether both clusters have the same version of the key, or to null if the revision is compacted. */
-async function isKeyEqualAtRevision(
+async function isKeySameInBothClusters(
   source: ClusterLink,
   { standby }: StandbyWriter,
   changed: ChangedKey,
@@ -124,14 +129,16 @@ async function isKeyEqualAtRevision(
 }
 
 /** Resolves to some keys of each of the standby's last revisions, the newest first. */
-export function lastChangedKeys({ standby, state }: StandbyWriter): Promise<readonly ChangedKey[]> {
+export function fetchLastChangedKeys({ standby, state }: StandbyWriter): Promise<readonly ChangedKey[]> {
   const after = Math.max(1, state.revision - COMPARED_REVISION_COUNT, state.compactedRevision);
   return standby.withMemberConnection(async (link) => {
     const changed: ChangedKey[] = [];
     if (after >= state.revision) return changed;
     try {
       for await (const { revision, items } of changesAfter(link, after, true)) {
-        for (const item of decodeStepItems(Buffer.concat(items.slice(-COMPARED_KEYS_PER_REVISION))))
+        for (const item of decodeCopiedVersionsAndLeases(
+          Buffer.concat(items.slice(-COMPARED_KEYS_PER_REVISION)),
+        ))
           if ("key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
         if (revision >= state.revision) break;
       }

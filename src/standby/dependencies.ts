@@ -3,12 +3,12 @@ import type { Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../base/clock.ts";
 import type { PortState } from "../net/dialing/port-probe.ts";
 import type { SourceRateLimiter } from "./rpc/budget.ts";
-import type { ClusterAccess } from "./rpc/link.ts";
+import type { ClusterLinkOptions } from "./rpc/link.ts";
 
 /** The dependencies and settings of the agent and of a takeover. The simulator supplies simulated ones. */
 export interface FollowDependencies {
-  readonly source: ClusterAccess & { readonly budget: SourceRateLimiter };
-  readonly standby: ClusterAccess;
+  readonly source: ClusterLinkOptions & { readonly budget: SourceRateLimiter };
+  readonly standby: ClusterLinkOptions;
   readonly clock: Clock;
   readonly log: Logger;
   /** How long calls to the standby, and the first call to a new source, are retried. */
@@ -22,5 +22,5 @@ export interface FollowDependencies {
   readonly probePort: (address: string) => Promise<PortState>;
   /** Returns a random number above 0. */
   readonly newAgentId: () => number;
-  readonly newTokenKey: () => string;
+  readonly generateAuthTokenKey: () => string;
 }

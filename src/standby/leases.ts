@@ -1,6 +1,6 @@
 /** Copies leases by polling. Watch events carry a lease's id but not its TTL, and a lease without keys causes no event. */
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
-import { decodeStepItems, encodeLeaseItem } from "../engine/kv/standby/items.ts";
+import { decodeCopiedVersionsAndLeases, encodeCopiedLease } from "../engine/kv/standby/items.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { latestRevision } from "./rpc/calls.ts";
 import type { StandbyWriter } from "./claim.ts";
@@ -35,7 +35,7 @@ export async function fetchSourceLeases(
 /** Resolves to the standby's leases with their TTLs. Rejects with RaftKvError. */
 export async function fetchStandbyLeases({ standby }: StandbyWriter): Promise<TtlSecondsByLease> {
   const ttls: TtlSecondsByLease = new Map();
-  for (const item of decodeStepItems((await standby.readState(true)).leases))
+  for (const item of decodeCopiedVersionsAndLeases((await standby.fetchStandbyState(true)).leases))
     if ("id" in item) ttls.set(item.id, item.ttlSeconds);
   return ttls;
 }
@@ -71,12 +71,12 @@ export async function fetchLeasesOfKeys(
 ): Promise<readonly Buffer[]> {
   const ids = new Set<LeaseId>();
   for (const bytes of versions)
-    for (const item of decodeStepItems(bytes))
+    for (const item of decodeCopiedVersionsAndLeases(bytes))
       if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
   if (ids.size === 0) return [];
   const asked = [...ids].slice(0, source.rateLimiter?.availableCallCount);
   return Array.from(await fetchLeaseTtls(source, asked, new Map()), ([id, ttlSeconds]) =>
-    encodeLeaseItem({ id, ttlSeconds }),
+    encodeCopiedLease({ id, ttlSeconds }),
   );
 }
 
@@ -115,7 +115,7 @@ export async function reconcileLeases(
     if (wanted.get(id) === ttlSeconds) corrections.delete(id);
     else corrections.set(id, wanted.get(id) ?? 0);
   }
-  const items = Array.from(corrections, ([id, ttlSeconds]) => encodeLeaseItem({ id, ttlSeconds }));
+  const items = Array.from(corrections, ([id, ttlSeconds]) => encodeCopiedLease({ id, ttlSeconds }));
   for (let at = 0; at < items.length; at += MAX_LEASES_PER_WRITE)
     await writer.write({ items: Buffer.concat(items.slice(at, at + MAX_LEASES_PER_WRITE)) });
   return items.length === 0;

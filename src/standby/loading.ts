@@ -1,8 +1,8 @@
 /** Brings a standby up to date from a snapshot of its source, unless the standby may have writes that the source has lost. */
 import type { RaftKvError } from "../base/errors.ts";
-import { countKeysAtRevision, latestRevision, followPreconditionError } from "./rpc/calls.ts";
+import { countKeysAtRevision, latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { StandbyWriter, type FollowContext } from "./claim.ts";
-import { checkSnapshotAncestry } from "./ancestry-check.ts";
+import { checkSnapshotDescendsFromStandby } from "./ancestry-check.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { NotesUpdate } from "./notes.ts";
 import type { FollowDependencies } from "./dependencies.ts";
@@ -12,7 +12,7 @@ import type { FollowSession } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { mayBeUnsafelyFenced, copyUsersFromSnapshot, readAuthVersion } from "./users.ts";
+import { mightBeFencedAndSkippingAuth, copyUsersFromSnapshot, fetchAuthEnabledAndRevision } from "./users.ts";
 
 const SNAPSHOT_LOAD_REASONS = {
   first: "the standby was empty",
@@ -20,18 +20,18 @@ const SNAPSHOT_LOAD_REASONS = {
   compacted: "the source compacted revisions that the standby had not got",
 } as const;
 
-export const UNPROVEN_ANCESTRY_MESSAGE =
+export const SOURCE_MAY_HAVE_LOST_KEYS_MESSAGE =
   "the source lacks the standby's newest keys, may have been restarted, and has compacted what would show whether they were deleted or lost";
 
-export function followingStoppedError(why: string): RaftKvError {
+export function stoppedFollowingSourceError(why: string): RaftKvError {
   const choices =
     'To use that, stop the source, and run "raftkv follow takeover --source-is-lost". To replace it, run "raftkv follow run --reload"';
-  return followPreconditionError(`${why}, so the standby keeps its data. ${choices}`);
+  return standbyPreconditionError(`${why}, so the standby keeps its data. ${choices}`);
 }
 
 /** Enters the phase "held", in which the standby keeps its data and stops following. Returns the error for the operator. */
-export function stopFollowing(writer: StandbyWriter, why: string): RaftKvError {
-  const error = followingStoppedError(why);
+export function stopFollowingAndCreateError(writer: StandbyWriter, why: string): RaftKvError {
+  const error = stoppedFollowingSourceError(why);
   writer.applyPhaseEvent({ kind: "parted", reason: error.message });
   return error;
 }
@@ -41,14 +41,14 @@ export async function catchUpFromSnapshot(session: FollowSession): Promise<void>
   const { dependencies, writer } = session;
   dependencies.log.info("the standby is far behind, so it catches up from a snapshot");
   const position = await readSourcePosition(session.source);
-  const usersMark = (await readAuthVersion(session)) ?? "";
+  const usersMark = (await fetchAuthEnabledAndRevision(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
   await copyUsersFromSnapshot(session, snapshot, usersMark);
   if (snapshot.compactedRevision > writer.state.revision)
     throw session.source.unavailableError("it has just compacted revisions that the standby lacks");
   for await (const batch of snapshot.changesAfter(writer.state.revision)) await session.copyRevisions(batch);
   writer.updateNotes({ progress: { sourcePosition: position, meanRevisionBytes: 0 } });
-  dependencies.source.budget.recordSnapshotUsed();
+  dependencies.source.budget.resetSnapshotBackoff();
 }
 
 /** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
@@ -60,19 +60,20 @@ export async function loadSourceSnapshot(
   const [loadReason, formerRevision, currentMs] = [
     SNAPSHOT_LOAD_REASONS[reason],
     writer.state.revision,
-    writer.standbyTimeMs,
+    writer.standbyWallClockMs,
   ];
   const position = await readSourcePosition(source);
-  const usersMark = (await readAuthVersion(context)) ?? "";
+  const usersMark = (await fetchAuthEnabledAndRevision(context)) ?? "";
   const advertised = await advertisedAddresses(source);
   await using snapshot = await SourceSnapshot.download(context);
   const keepsUsers =
-    (await mayBeUnsafelyFenced(context)) || (writer.notes.users.isCopyingDisabled && reason !== "asked");
-  const ancestry = reason === "compacted" ? await checkSnapshotAncestry(snapshot, writer) : "kin";
+    (await mightBeFencedAndSkippingAuth(context)) ||
+    (writer.notes.users.isCopyingDisabled && reason !== "asked");
+  const ancestry = reason === "compacted" ? await checkSnapshotDescendsFromStandby(snapshot, writer) : "kin";
   if (ancestry === "unproven" && !hasSameLeader(writer.notes.progress.sourcePosition, position))
-    throw stopFollowing(writer, UNPROVEN_ANCESTRY_MESSAGE);
+    throw stopFollowingAndCreateError(writer, SOURCE_MAY_HAVE_LOST_KEYS_MESSAGE);
   if (ancestry === "other")
-    throw stopFollowing(
+    throw stopFollowingAndCreateError(
       writer,
       "the source does not continue the standby: it has lost writes, or is another cluster",
     );
@@ -102,17 +103,27 @@ export async function loadSourceSnapshot(
     snapshotLoad: {
       revisionBeforeLoad: Math.max(notes.snapshotLoad.revisionBeforeLoad, notes.progress.sourceRevision),
     },
-    comparison: { lastMatchAtMs: 0, lastMatchRevision: 0, mismatchRevision: 0, nextOverdueAtMs: 0 },
+    comparison: {
+      lastFoundEqualAtMs: 0,
+      lastFoundEqualAtRevision: 0,
+      mismatchRevision: 0,
+      nextComparisonDeadlineMs: 0,
+    },
     users: keepsUsers
-      ? { isCopyPending: usersDigest !== notes.users.digest }
-      : { digest: usersDigest, authVersion: usersMark, isCopyingDisabled: false, isCopyPending: false },
+      ? { isCopyPending: usersDigest !== notes.users.usersAndRolesDigest }
+      : {
+          usersAndRolesDigest: usersDigest,
+          authEnabledAndRevision: usersMark,
+          isCopyingDisabled: false,
+          isCopyPending: false,
+        },
   };
   await writer.write(
     { action: "load", ...staged, users: keepsUsers ? "" : users, revision, compactedRevision },
     outcome,
     { kind: "loaded" },
   );
-  dependencies.source.budget.recordSnapshotUsed();
+  dependencies.source.budget.resetSnapshotBackoff();
   dependencies.source.budget.resetReconnectBackoff();
   dependencies.log.info("the snapshot is loaded", { revision, formerRevision });
 }
@@ -124,19 +135,19 @@ export async function loadSourceSnapshot(
 export async function reloadStandbyFromSource(parts: FollowDependencies): Promise<number> {
   using standby = new StandbyClient(parts);
   using source = await connectSource(parts.source, parts.clock);
-  const state = await standby.requireState();
+  const state = await standby.fetchStandbyStateOrFail();
   if (state.isOpen)
-    throw followPreconditionError("the cluster at --address has taken over, and is no standby any more");
+    throw standbyPreconditionError("the cluster at --address has taken over, and is no standby any more");
   if (phaseOf(state).name === "sealed")
-    throw followPreconditionError("a takeover has begun: finish it, or use --abort");
+    throw standbyPreconditionError("a takeover has begun: finish it, or use --abort");
   const hasData = state.revision > 1 || (await countKeysAtRevision(standby, 0)) > 0;
   if (hasData && (await latestRevision(source)) === 1)
-    throw followPreconditionError("the source is empty: to follow it, create a new standby");
-  const writer = await StandbyWriter.acquireWithRetries(parts, standby);
+    throw standbyPreconditionError("the source is empty: to follow it, create a new standby");
+  const writer = await StandbyWriter.acquireWriteAccessWithRetries(parts, standby);
   try {
     await loadSourceSnapshot({ dependencies: parts, source, writer }, "asked");
   } finally {
-    await writer.release();
+    await writer.saveNotesAndReleaseWriteAccess();
   }
   return writer.state.revision;
 }

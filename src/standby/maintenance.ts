@@ -1,6 +1,6 @@
 /** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
 import { isCompacted } from "../client-core/classify.ts";
-import { UNKNOWN_LEASE_TTL_SECONDS } from "../engine/kv/log-rules.ts";
+import { FALLBACK_LEASE_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { KeyspaceComparison } from "./comparison.ts";
 import { corruptAlarmMemberIds, fenceAlarmMemberId } from "./rpc/fence.ts";
 import { reconcileLeases, expireCachedTtls, fetchSourceLeases, fetchStandbyLeases } from "./leases.ts";
@@ -12,11 +12,11 @@ import { returnToFollowing } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
 /** Up to this many leases, every poll fetches all TTLs from the source instead of using cached ones. */
-const MAX_LEASES_WITHOUT_CACHING = 100;
+const MAX_LEASES_WITHOUT_TTL_CACHE = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
 /** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
-const PAUSE_TO_RUNTIME_RATIO = 10;
+const PAUSE_TO_TASK_DURATION_RATIO = 10;
 /** A comparison may start this late, or stall for this long, before it is reported as overdue. */
 const COMPARISON_GRACE_MS = 60_000;
 
@@ -35,31 +35,31 @@ async function runPeriodically(
     const isThorough = startMs >= thoroughMs;
     await work(isThorough);
     const tookMs = clock.nowMs() - startMs;
-    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, PAUSE_TO_RUNTIME_RATIO * tookMs);
+    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, PAUSE_TO_TASK_DURATION_RATIO * tookMs);
     // The pause is based on the faster of the last two calls of `work`, because one slow call may only have waited for
     // an election.
-    await session.pause(Math.max(everyMs, PAUSE_TO_RUNTIME_RATIO * Math.min(tookMs, formerMs)));
+    await session.pause(Math.max(everyMs, PAUSE_TO_TASK_DURATION_RATIO * Math.min(tookMs, formerMs)));
     formerMs = tookMs;
   }
 }
 
-export async function pollLeases(session: FollowSession): Promise<void> {
+export async function copyLeasesPeriodically(session: FollowSession): Promise<void> {
   const { source, writer, dependencies } = session;
   let known = await fetchStandbyLeases(writer);
-  for (const [id, ttlSeconds] of known) if (ttlSeconds === UNKNOWN_LEASE_TTL_SECONDS) known.delete(id);
-  let formerMs = writer.standbyTimeMs;
+  for (const [id, ttlSeconds] of known) if (ttlSeconds === FALLBACK_LEASE_TTL_SECONDS) known.delete(id);
+  let formerMs = writer.standbyWallClockMs;
   let isLogged = false;
   return runPeriodically(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
-    const { standbyTimeMs } = writer;
-    if (known.size <= MAX_LEASES_WITHOUT_CACHING) known.clear();
-    else expireCachedTtls(known, formerMs, standbyTimeMs, dependencies.compareEveryMs);
-    formerMs = standbyTimeMs;
+    const { standbyWallClockMs } = writer;
+    if (known.size <= MAX_LEASES_WITHOUT_TTL_CACHE) known.clear();
+    else expireCachedTtls(known, formerMs, standbyWallClockMs, dependencies.compareEveryMs);
+    formerMs = standbyWallClockMs;
     known = await fetchSourceLeases(source, known);
-    if (known.size > MAX_LEASES_WITHOUT_CACHING && !isLogged) {
+    if (known.size > MAX_LEASES_WITHOUT_TTL_CACHE && !isLogged) {
       isLogged = true;
       dependencies.log.info(
-        `the source has more than ${MAX_LEASES_WITHOUT_CACHING} leases, so a reused id without keys keeps its old TTL until its turn comes`,
+        `the source has more than ${MAX_LEASES_WITHOUT_TTL_CACHE} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
     }
@@ -67,7 +67,7 @@ export async function pollLeases(session: FollowSession): Promise<void> {
   });
 }
 
-export function pollUsers(session: FollowSession): Promise<void> {
+export function copyUsersPeriodically(session: FollowSession): Promise<void> {
   return runPeriodically(session, USERS_POLL_MS, (isThorough) =>
     session.copyUsers(isThorough ? "thorough" : "quick"),
   );
@@ -98,17 +98,19 @@ export function pollFence(session: FollowSession): Promise<void> {
   });
 }
 
-export async function comparePeriodically(session: FollowSession): Promise<void> {
+export async function compareAllKeysPeriodically(session: FollowSession): Promise<void> {
   const { writer, dependencies } = session;
   const { compareEveryMs } = dependencies;
   let waitMs = Math.min(
     compareEveryMs,
-    writer.notes.comparison.lastMatchAtMs + compareEveryMs - writer.standbyTimeMs,
+    writer.notes.comparison.lastFoundEqualAtMs + compareEveryMs - writer.standbyWallClockMs,
   );
   for (; ; waitMs = compareEveryMs) {
     if (waitMs > 0)
       writer.updateNotes({
-        comparison: { nextOverdueAtMs: Math.ceil(writer.standbyTimeMs + waitMs + COMPARISON_GRACE_MS) },
+        comparison: {
+          nextComparisonDeadlineMs: Math.ceil(writer.standbyWallClockMs + waitMs + COMPARISON_GRACE_MS),
+        },
       });
     await session.pause(Math.max(0, waitMs));
     await compareAllKeys(session);
@@ -123,7 +125,7 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
   const { writer, source } = session;
   const { clock, log } = session.dependencies;
   const comparison = new KeyspaceComparison(source, writer.standby);
-  const [equalMs, startMs] = [writer.standbyTimeMs, clock.nowMs()];
+  const [equalMs, startMs] = [writer.standbyWallClockMs, clock.nowMs()];
   let { revision } = writer.state;
   while (!comparison.isFinished) {
     try {
@@ -133,13 +135,17 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARISON_GRACE_MS);
       const last = writer.notes.comparison;
       const dueMs =
-        last.lastMatchAtMs === 0 ? equalMs : last.lastMatchAtMs + session.dependencies.compareEveryMs;
+        last.lastFoundEqualAtMs === 0
+          ? equalMs
+          : last.lastFoundEqualAtMs + session.dependencies.compareEveryMs;
       writer.updateNotes({
-        comparison: { nextOverdueAtMs: Math.max(last.nextOverdueAtMs, Math.ceil(dueMs) + 2 * allowedMs) },
+        comparison: {
+          nextComparisonDeadlineMs: Math.max(last.nextComparisonDeadlineMs, Math.ceil(dueMs) + 2 * allowedMs),
+        },
       });
     } catch (error) {
       if (!isCompacted(error)) throw error;
-      await session.waitForRevision(revision + 1);
+      await session.waitUntilStandbyHasRevision(revision + 1);
       ({ revision } = writer.state);
     }
   }
@@ -150,17 +156,19 @@ export async function compareAllKeys(session: FollowSession): Promise<void> {
       key: key.toString(),
       member: source.address,
     });
-    return writer.saveNotes({ comparison: { mismatchRevision: revision, mismatchAddress: source.address } });
+    return writer.saveNotes({
+      comparison: { mismatchRevision: revision, mismatchingSourceAddress: source.address },
+    });
   }
-  const isFirst = writer.notes.comparison.lastMatchAtMs === 0;
+  const isFirst = writer.notes.comparison.lastFoundEqualAtMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
   // Clear a recorded mismatch only if it was found at the source member that was just compared. A match with one member
   // does not disprove a mismatch with another.
-  const isResolved = writer.notes.comparison.mismatchAddress === source.address;
+  const isResolved = writer.notes.comparison.mismatchingSourceAddress === source.address;
   await writer.saveNotes({
     comparison: {
-      lastMatchAtMs: equalMs,
-      lastMatchRevision: revision,
+      lastFoundEqualAtMs: equalMs,
+      lastFoundEqualAtRevision: revision,
       ...(isResolved && { mismatchRevision: 0 }),
     },
   });

@@ -7,7 +7,7 @@ import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../base/er
 import type { SourceMember } from "../net/wire/wire.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { STATUS_RPC, parseEtcdVersion } from "./rpc/calls.ts";
-import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
+import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";
 
 export const IDENTIFY_TIMEOUT_MS = 1000;
 
@@ -46,17 +46,17 @@ function urlsToAddresses(urls: readonly string[]): readonly string[] {
 
 /**
  * Resolves to the identity of the server at the address, or to null if no server answers. Logs in when necessary,
- * unless `how` is "callOnce".
+ * unless `how` is "callWithoutLoginRetry".
  */
 export async function identifyServerAt(
-  cluster: ClusterAccess,
+  cluster: ClusterLinkOptions,
   address: string,
-  how: "call" | "callOnce",
+  how: "call" | "callWithoutLoginRetry",
 ): Promise<ReportedIdentity | null> {
   using link = new ClusterLink(cluster, address);
   const status = await link[how](STATUS_RPC, {}, IDENTIFY_TIMEOUT_MS).catch(raftKvErrorOrRethrow);
   if (status instanceof RaftKvError)
-    return isTransientFailure(status) ? null : await identifyByWatch(cluster, link);
+    return isTransientFailure(status) ? null : await identifyServerFromWatchHeader(cluster, link);
   return identityFromHeader(status.header, status.version);
 }
 
@@ -64,7 +64,10 @@ export async function identifyServerAt(
  * Identifies a server that refuses the Status call, as etcd 3.6 does without a login. Even when the server refuses a
  * watch, the response header contains the cluster id and the member id.
  */
-async function identifyByWatch({ dialer }: ClusterAccess, link: ClusterLink): Promise<ReportedIdentity> {
+async function identifyServerFromWatchHeader(
+  { dialer }: ClusterLinkOptions,
+  link: ClusterLink,
+): Promise<ReportedIdentity> {
   const timer = dialer.network.clock.setTimer(IDENTIFY_TIMEOUT_MS, () => link[Symbol.dispose]());
   const answers = link.stream(RPCS.watch, { create_request: { key: Buffer.from("health") } });
   const first = await answers.next().catch(nullIfRaftKvError);
@@ -88,7 +91,7 @@ function identityFromHeader(
  * to be one minor version behind the connected one.
  */
 export async function allMembersHaveMinVersion(
-  cluster: ClusterAccess,
+  cluster: ClusterLinkOptions,
   source: ClusterLink,
   minor: number,
 ): Promise<boolean> {
@@ -103,8 +106,8 @@ export async function allMembersHaveMinVersion(
       (answer) => answer?.memberId === id && parseEtcdVersion(answer.version).minor >= minor,
     );
   };
-  source.hasClustersLowestMinorVersion ??= (
+  source.noMemberRunsOlderMinorVersion ??= (
     await Promise.all((await advertisedMembers(source)).map(isAsNew))
   ).every(Boolean);
-  return source.hasClustersLowestMinorVersion;
+  return source.noMemberRunsOlderMinorVersion;
 }

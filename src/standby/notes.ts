@@ -6,7 +6,7 @@
  * flat message `StandbyNotes` of raft.proto, which every release reads and writes.
  */
 import type { Revision } from "../engine/kv/key-version.ts";
-import { raftCodecOf } from "../net/wire/definition.ts";
+import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { SourceCost, SourcePosition, StandbyNotes, StandbyState } from "../net/wire/wire.ts";
 import { isTakingOver, phaseOf, type Phase } from "./phase.ts";
 
@@ -51,27 +51,27 @@ interface SnapshotLoadNotes {
 
 interface ComparisonNotes {
   /** When a comparison last found both clusters equal, or 0 if none has since the standby last loaded a snapshot. */
-  readonly lastMatchAtMs: number;
-  readonly lastMatchRevision: Revision;
+  readonly lastFoundEqualAtMs: number;
+  readonly lastFoundEqualAtRevision: Revision;
   /** The revision at which the clusters were found to differ, or 0 if no difference is known. */
   readonly mismatchRevision: Revision;
   /** The address of the source member whose keys differed from the standby's. */
-  readonly mismatchAddress: string;
+  readonly mismatchingSourceAddress: string;
   /** The time after which the next comparison is reported as overdue. */
-  readonly nextOverdueAtMs: number;
+  readonly nextComparisonDeadlineMs: number;
 }
 
-interface UsersNotes {
+interface NotesOnCopiedUsers {
   /**
    * Whether the source had authentication enabled, and its auth revision, when its users were last copied. For example
    * "true 7".
    */
-  readonly authVersion: string;
+  readonly authEnabledAndRevision: string;
   /**
-   * A hash of the copied users and roles. `authVersion` alone does not identify them, because a restored source can
+   * A hash of the copied users and roles. `authEnabledAndRevision` alone does not identify them, because a restored source can
    * reach the same auth revision with different users.
    */
-  readonly digest: string;
+  readonly usersAndRolesDigest: string;
   /**
    * Whether the source may have changed its users since they were last copied. While true, only root may read keys from
    * the standby.
@@ -103,7 +103,7 @@ export interface Notes {
   readonly progress: ProgressNotes;
   readonly snapshotLoad: SnapshotLoadNotes;
   readonly comparison: ComparisonNotes;
-  readonly users: UsersNotes;
+  readonly users: NotesOnCopiedUsers;
   readonly agent: AgentNotes;
 }
 
@@ -124,7 +124,7 @@ export function updatedNotes(notes: Notes, update: NotesUpdate): Notes {
 
 /** Returns the notes in their stored form, with default values if no agent has stored any. */
 export function storedNotesOrDefaults(state: StandbyState | null): StandbyNotes {
-  return state?.notes ?? raftCodecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
+  return state?.notes ?? codecOfNativeMessage("raft.StandbyNotes").decode(Buffer.alloc(0));
 }
 
 /** Converts the stored notes to their form in memory. It accepts any combination of fields, since any release may have written them. */
@@ -148,15 +148,15 @@ export function readStandbyNotes(state: StandbyState | null): Notes {
     },
     snapshotLoad: { reason: stored.loadReason, revisionBeforeLoad: stored.formerRevision },
     comparison: {
-      lastMatchAtMs: stored.equalMs,
-      lastMatchRevision: stored.equalRevision,
+      lastFoundEqualAtMs: stored.equalMs,
+      lastFoundEqualAtRevision: stored.equalRevision,
       mismatchRevision: stored.differentRevision,
-      mismatchAddress: stored.differentMember,
-      nextOverdueAtMs: stored.compareByMs,
+      mismatchingSourceAddress: stored.differentMember,
+      nextComparisonDeadlineMs: stored.compareByMs,
     },
     users: {
-      authVersion: stored.usersMark,
-      digest: stored.usersDigest,
+      authEnabledAndRevision: stored.usersMark,
+      usersAndRolesDigest: stored.usersDigest,
       isCopyPending: stored.awaitsUsers,
       isCopyingDisabled: stored.hasFrozenUsers,
     },
@@ -192,13 +192,13 @@ export function toStoredNotes(notes: Notes): StandbyNotes {
     revisionBytes: progress.meanRevisionBytes,
     loadReason: snapshotLoad.reason,
     formerRevision: snapshotLoad.revisionBeforeLoad,
-    equalMs: comparison.lastMatchAtMs,
-    equalRevision: comparison.lastMatchRevision,
+    equalMs: comparison.lastFoundEqualAtMs,
+    equalRevision: comparison.lastFoundEqualAtRevision,
     differentRevision: comparison.mismatchRevision,
-    differentMember: comparison.mismatchAddress,
-    compareByMs: comparison.nextOverdueAtMs,
-    usersMark: users.authVersion,
-    usersDigest: users.digest,
+    differentMember: comparison.mismatchingSourceAddress,
+    compareByMs: comparison.nextComparisonDeadlineMs,
+    usersMark: users.authEnabledAndRevision,
+    usersDigest: users.usersAndRolesDigest,
     awaitsUsers: users.isCopyPending,
     hasFrozenUsers: users.isCopyingDisabled,
     isIdle: agent.hasReleasedWriteAccess,

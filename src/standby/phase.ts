@@ -13,7 +13,7 @@ import { standbyPhaseOf, type StandbyPhase } from "../health/standby-phase.ts";
 
 export { standbyPhaseOf as phaseOf, type StandbyPhase as Phase };
 
-export type PhaseEvent =
+export type StandbyPhaseEvent =
   | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
   /** A check has found that the source's history has not diverged from the standby's. */
   | { readonly kind: "continued" }
@@ -30,7 +30,10 @@ export type PhaseEvent =
  * reaches "open" from "sealed", where its copy is complete. The other transitions to "open" are only for
  * --source-is-lost.
  */
-const TRANSITIONS: Record<StandbyPhase["name"], Partial<Record<PhaseEvent["kind"], StandbyPhase["name"]>>> = {
+const TRANSITIONS: Record<
+  StandbyPhase["name"],
+  Partial<Record<StandbyPhaseEvent["kind"], StandbyPhase["name"]>>
+> = {
   loading: { loaded: "following", loadGivenUp: "following", parted: "held" },
   following: { loadBegun: "loading", parted: "held", fencing: "fenced", opened: "open" },
   held: { loaded: "following", continued: "following", parted: "held", opened: "open" },
@@ -46,7 +49,7 @@ const TRANSITIONS: Record<StandbyPhase["name"], Partial<Record<PhaseEvent["kind"
   open: {},
 };
 
-export function nextPhase(phase: StandbyPhase, phaseEvent: PhaseEvent): StandbyPhase {
+export function nextPhase(phase: StandbyPhase, phaseEvent: StandbyPhaseEvent): StandbyPhase {
   const name = TRANSITIONS[phase.name][phaseEvent.kind];
   if (name === undefined) return phase;
   if (name === "held") {

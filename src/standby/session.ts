@@ -6,7 +6,7 @@ import { ConditionVariable } from "../backup/agent/condition.ts";
 import { raftKvErrorOrRethrow, nullIfRaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { SourcePosition } from "../net/wire/wire.ts";
-import { Backlog } from "./backlog.ts";
+import { RevisionBacklog } from "./backlog.ts";
 import { latestRevision } from "./rpc/calls.ts";
 import { changesAfter, type RevisionChanges } from "./rpc/changes.ts";
 import type { StandbyWriter, FollowContext } from "./claim.ts";
@@ -18,20 +18,20 @@ import {
   type ClusterLink,
 } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
-import { readMemberPosition, readSourcePosition } from "./rpc/position.ts";
+import { fetchConnectedMemberPosition, readSourcePosition } from "./rpc/position.ts";
 import { WatchLagMonitor } from "./rpc/watch-guard.ts";
 import {
   hasAuthEnabled,
   copyUsers,
-  invalidateAuthVersion,
+  forceRecheckOfUsers,
   usersSeemUpToDate,
   usersCheckPauseMs,
-  type UsersCheckDepth,
+  type UserChangeDetectionEffort,
 } from "./users.ts";
 
 const LAG_MEASUREMENT_INTERVAL_MS = 1000;
 /** The minimum pause between batches of writes to the standby, because fewer, larger writes are cheaper. */
-const BATCH_DELAY_MS = 20;
+const MIN_PAUSE_BETWEEN_WRITE_BATCHES_MS = 20;
 
 export type FollowTask = (session: FollowSession) => Promise<void>;
 
@@ -40,12 +40,12 @@ export class FollowSession implements FollowContext {
   readonly source: ClusterLink;
   readonly writer: StandbyWriter;
   readonly #progressCondition: ConditionVariable;
-  readonly #backlog: Backlog;
+  readonly #backlog: RevisionBacklog;
   readonly #watchLagMonitor: WatchLagMonitor;
-  #receivedRevision: Revision;
+  #lastReceivedSourceRevision: Revision;
   /** Whether the source's users may have changed without the standby knowing. It is true until they have been checked once. */
   #usersMayBeStale = true;
-  #lastUsersCopy: Promise<void> = Promise.resolve();
+  #userCopyingQueueTail: Promise<void> = Promise.resolve();
 
   /** The watch delivers the revisions after `start`. */
   constructor({ dependencies, source, writer }: FollowContext, start: Revision = writer.state.revision) {
@@ -53,12 +53,12 @@ export class FollowSession implements FollowContext {
     this.source = source;
     this.writer = writer;
     this.#progressCondition = new ConditionVariable(dependencies.clock);
-    this.#backlog = new Backlog(dependencies);
+    this.#backlog = new RevisionBacklog(dependencies);
     this.#watchLagMonitor = new WatchLagMonitor(
       dependencies.clock,
-      dependencies.source.budget.loadLimits.maxWatchBacklogBytes,
+      dependencies.source.budget.sourceLoadLimits.maxWatchBacklogBytes,
     );
-    this.#receivedRevision = start;
+    this.#lastReceivedSourceRevision = start;
   }
 
   /**
@@ -80,7 +80,7 @@ export class FollowSession implements FollowContext {
       this.writer.updateNotes({ agent: { lastConnectionError: raftKvErrorOrRethrow(error).message } });
       throw error;
     } finally {
-      this.#progressCondition.end();
+      this.#progressCondition.close();
       this.source[Symbol.dispose]();
       await Promise.all(tasks.map((task) => task.catch(nullIfRaftKvError)));
       await this.#flushBacklog().catch(nullIfRaftKvError);
@@ -88,8 +88,8 @@ export class FollowSession implements FollowContext {
   }
 
   /** The last revision that the watch has delivered. The standby may not have it yet. */
-  get receivedRevision(): Revision {
-    return this.#receivedRevision;
+  get lastReceivedSourceRevision(): Revision {
+    return this.#lastReceivedSourceRevision;
   }
 
   /** Waits for `ms`. Rejects with RaftKvError if the session ends. */
@@ -98,7 +98,7 @@ export class FollowSession implements FollowContext {
   }
 
   /** Resolves to whether the standby reaches the revision within the timeout. Rejects with RaftKvError if the session ends. */
-  waitForRevision(revision: Revision, timeoutMs?: number): Promise<boolean> {
+  waitUntilStandbyHasRevision(revision: Revision, timeoutMs?: number): Promise<boolean> {
     return this.#waitUntil(() => this.writer.state.revision >= revision, timeoutMs);
   }
 
@@ -113,9 +113,9 @@ export class FollowSession implements FollowContext {
    * Copies the source's users to the standby. A call waits for the previous call instead of sharing its result, because
    * the previous call's snapshot may predate the latest change of users.
    */
-  copyUsers(depth: UsersCheckDepth): Promise<void> {
-    this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, depth));
-    return this.#lastUsersCopy;
+  copyUsers(depth: UserChangeDetectionEffort): Promise<void> {
+    this.#userCopyingQueueTail = this.#userCopyingQueueTail.then(() => copyUsers(this, depth));
+    return this.#userCopyingQueueTail;
   }
 
   /**
@@ -137,22 +137,22 @@ export class FollowSession implements FollowContext {
 
   async #waitUntil(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
     const isTrue = await this.#progressCondition.until(holds, timeoutMs);
-    if (this.#progressCondition.hasEnded()) throw this.source.unavailableError("the connection has ended");
+    if (this.#progressCondition.isClosed()) throw this.source.unavailableError("the connection has ended");
     return isTrue;
   }
 
   async #readWatch(): Promise<void> {
     try {
-      for await (const changes of changesAfter(this.source, this.#receivedRevision, false)) {
+      for await (const changes of changesAfter(this.source, this.#lastReceivedSourceRevision, false)) {
         this.writer.recordSourceRevision(changes.revision);
-        if (changes.revision !== this.#receivedRevision + 1)
+        if (changes.revision !== this.#lastReceivedSourceRevision + 1)
           throw this.source.unavailableError(
-            `its watch went from revision ${this.#receivedRevision} to ${changes.revision}`,
+            `its watch went from revision ${this.#lastReceivedSourceRevision} to ${changes.revision}`,
           );
-        this.#receivedRevision = changes.revision;
+        this.#lastReceivedSourceRevision = changes.revision;
         await this.#backlog.add(changes);
         this.#progressCondition.notifyAll();
-        const fault = this.#watchLagMonitor.recordDelivery(changes);
+        const fault = this.#watchLagMonitor.recordRevisionAndGetStopReason(changes);
         if (fault !== null) throw this.source.unavailableError(fault);
       }
     } catch (error) {
@@ -172,7 +172,7 @@ export class FollowSession implements FollowContext {
    */
   #monitorWatchLag(): Promise<void> {
     return this.#watchLagMonitor.run(
-      () => readMemberPosition(this.source, LONG_CALL_TIMEOUT_MS),
+      () => fetchConnectedMemberPosition(this.source, LONG_CALL_TIMEOUT_MS),
       (ms) => this.pause(ms),
     );
   }
@@ -183,12 +183,14 @@ export class FollowSession implements FollowContext {
     for (;;) {
       await this.#waitUntil(() => this.#backlog.batchCount > 0);
       const startMs = clock.nowMs();
-      const steps = this.#backlog.closeBatch();
+      const steps = this.#backlog.closeLastBatchAndCountBatches();
       this.#usersMayBeStale = !(await usersSeemUpToDate(this));
       if (this.#usersMayBeStale) await this.copyUsers("quick");
       this.#usersMayBeStale = false;
       for (let step = 0; step < steps; step++) await this.copyRevisions(this.#backlog.take());
-      await this.pause(Math.max(BATCH_DELAY_MS, startMs + usersCheckPauseMs(this) - clock.nowMs()));
+      await this.pause(
+        Math.max(MIN_PAUSE_BETWEEN_WRITE_BATCHES_MS, startMs + usersCheckPauseMs(this) - clock.nowMs()),
+      );
     }
   }
 
@@ -201,12 +203,12 @@ export class FollowSession implements FollowContext {
    */
   async #flushBacklog(): Promise<void> {
     const { writer } = this;
-    if (this.#backlog.batchCount === 0 || this.#receivedRevision <= writer.state.revision) return;
+    if (this.#backlog.batchCount === 0 || this.#lastReceivedSourceRevision <= writer.state.revision) return;
     if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
       if (!(await hasAuthEnabled(writer.standby))) return;
       // Force the next agent to download the users again. Otherwise an agent of release 0.5 would never clear
       // `isCopyPending`, which is set below and lets only root read.
-      invalidateAuthVersion(this);
+      forceRecheckOfUsers(this);
       // `isCopyPending` restricts reads to root, and must take effect before the new revisions are readable. It needs its
       // own write, because members apply a write's revisions before its notes.
       await writer.saveNotes({ users: { isCopyPending: true } });
@@ -222,19 +224,19 @@ export class FollowSession implements FollowContext {
     const { writer, source } = this;
     const seen: { readonly upToDateAsOfMs: number; readonly sourcePosition: SourcePosition }[] = [];
     for (;;) {
-      const [timeMs, own] = [writer.standbyTimeMs, writer.state.revision];
+      const [timeMs, own] = [writer.standbyWallClockMs, writer.state.revision];
       const now = await readSourcePosition(source);
       if (now.revision < own) throw source.unavailableError("its revision has gone back");
       writer.recordSourceRevision(now.revision);
       seen.push({ upToDateAsOfMs: timeMs, sourcePosition: now });
-      const isCurrent = await this.waitForRevision(now.revision, LAG_MEASUREMENT_INTERVAL_MS);
+      const isCurrent = await this.waitUntilStandbyHasRevision(now.revision, LAG_MEASUREMENT_INTERVAL_MS);
       const count =
         seen.findLastIndex(({ sourcePosition }) => sourcePosition.revision <= writer.state.revision) + 1;
       writer.updateNotes({ progress: { ...seen.splice(0, count).at(-1) } });
       if (isCurrent) this.dependencies.source.budget.resetReconnectBackoff();
       await writer.saveNotes({
         progress: {
-          lagMs: Math.max(0, writer.standbyTimeMs - writer.notes.progress.upToDateAsOfMs),
+          lagMs: Math.max(0, writer.standbyWallClockMs - writer.notes.progress.upToDateAsOfMs),
           indexMinusRevision: now.index - now.revision,
           meanRevisionBytes: Math.ceil(this.#watchLagMonitor.meanRevisionBytes),
         },

@@ -4,9 +4,9 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { encodeLeaseItem, encodeVersionItem } from "../engine/kv/standby/items.ts";
+import { encodeCopiedLease, encodeCopiedKeyVersion } from "../engine/kv/standby/items.ts";
 import { encodeAuthStateJson } from "../engine/kv/standby/users.ts";
-import { KEY_VALUE } from "../engine/kv/txn/etcd-fields.ts";
+import { KEY_VALUE_FIELDS } from "../engine/kv/txn/etcd-fields.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { BoltReader } from "../etcd-files/bbolt/reader.ts";
 import { readKeyVersions } from "../etcd-files/import-keys.ts";
@@ -17,7 +17,7 @@ import { readRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import type { SnapshotPurpose } from "./rpc/budget.ts";
-import { requireRoot, STATUS_RPC } from "./rpc/calls.ts";
+import { requireRootPermissions, STATUS_RPC } from "./rpc/calls.ts";
 import type { RevisionChanges } from "./rpc/changes.ts";
 import type { FollowContext } from "./claim.ts";
 import type { ClusterLink } from "./rpc/link.ts";
@@ -35,11 +35,11 @@ const THROTTLE_TOLERANCE_MS = 2;
 type SnapshotKeyVersion = ReturnType<typeof readKeyVersions> extends Iterable<infer Each> ? Each : never;
 
 /** Resolves to how long the agent must wait before its rate limiter allows another snapshot download. */
-export async function snapshotWaitMs(
+export async function waitBeforeNextSnapshotMs(
   { dependencies, source }: FollowContext,
   use: SnapshotPurpose,
 ): Promise<number> {
-  return dependencies.source.budget.snapshotWaitMs(await expectedSnapshotBytes(source), use);
+  return dependencies.source.budget.waitBeforeNextSnapshotMs(await expectedSnapshotBytes(source), use);
 }
 
 async function expectedSnapshotBytes(source: ClusterLink): Promise<number> {
@@ -68,7 +68,7 @@ export class SourceSnapshot implements AsyncDisposable {
     const bytes = await expectedSnapshotBytes(source);
     const file = await dependencies.createScratchFile(bytes);
     try {
-      await requireRoot(source);
+      await requireRootPermissions(source);
       dependencies.source.budget.chargeSnapshot(bytes);
       // Store the rate limiter's state in the standby first, so that this download counts even if the agent crashes
       // during it.
@@ -97,13 +97,13 @@ export class SourceSnapshot implements AsyncDisposable {
     const textWith = (key: string): string =>
       encodeAuthStateJson(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
     return {
-      users: textWith(this.#dependencies.newTokenKey()),
+      users: textWith(this.#dependencies.generateAuthTokenKey()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
     };
   }
 
   *encodedLeasesAndVersions(): Generator<Buffer, void, void> {
-    for (const lease of readEtcdLeases(this.bolt)) yield encodeLeaseItem(lease);
+    for (const lease of readEtcdLeases(this.bolt)) yield encodeCopiedLease(lease);
     for (const version of readKeyVersions(this.bolt)) {
       this.revision = Math.max(this.revision, version[0].modRevision);
       yield encodeKeyVersion(version);
@@ -111,7 +111,7 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 
   /** Yields all key versions in revision order. It regularly yields to the event loop, so that the watch keeps being read. */
-  async *versions(): AsyncGenerator<SnapshotKeyVersion, void> {
+  async *keyVersions(): AsyncGenerator<SnapshotKeyVersion, void> {
     const { clock } = this.#dependencies;
     let endMs = clock.nowMs() + TIME_SLICE_MS;
     for (const version of readKeyVersions(this.bolt)) {
@@ -125,7 +125,7 @@ export class SourceSnapshot implements AsyncDisposable {
   /** Yields the revisions after `last`, in batches of about `maxWriteBytes`. */
   async *changesAfter(last: Revision): AsyncGenerator<readonly RevisionChanges[], void> {
     let [batch, bytes] = [[] as RevisionChanges[], 0];
-    for await (const version of this.versions()) {
+    for await (const version of this.keyVersions()) {
       const revision = version[0].modRevision;
       if (revision <= last) continue;
       const item = encodeKeyVersion(version);
@@ -148,11 +148,11 @@ export class SourceSnapshot implements AsyncDisposable {
 }
 
 function encodeKeyVersion([{ key, version, modRevision }, item]: SnapshotKeyVersion): Buffer {
-  if (version > 0) return encodeVersionItem(item.value);
-  return encodeVersionItem(
+  if (version > 0) return encodeCopiedKeyVersion(item.value);
+  return encodeCopiedKeyVersion(
     encodeMessage([
-      [KEY_VALUE.key, key],
-      [KEY_VALUE.mod_revision, modRevision],
+      [KEY_VALUE_FIELDS.key, key],
+      [KEY_VALUE_FIELDS.mod_revision, modRevision],
     ]),
   );
 }

@@ -4,26 +4,26 @@ import { askAll } from "../base/ask-all.ts";
 import { nullIfRaftKvError, RaftKvError } from "../base/errors.ts";
 import { hasErrorName, isUnimplemented } from "../client-core/classify.ts";
 import { pause, type Clock } from "../base/clock.ts";
-import { majorityClusterAnswers } from "../net/target-cluster.ts";
+import { keepAnswersOfMajorityCluster } from "../net/target-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { latestRevision, followPreconditionError } from "./rpc/calls.ts";
+import { latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { readStandbyNotes } from "./notes.ts";
-import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
+import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";
 import { advertisedAddresses, identifyServerAt } from "./members.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 
 const LIST_LIMITS_RPC = typedRpc("raft.Limits", "ListLimits");
 /** Once one address of the source has answered, how long to wait for the other addresses. */
-const SLOW_ADDRESS_WAIT_MS = 200;
+const GRACE_AFTER_FIRST_ANSWER_MS = 200;
 
 /**
  * Connects to the first listed member of the source that has a leader. Calling `until.end()` cancels the attempt.
  * Rejects with RaftKvError.
  */
 export async function connectSource(
-  cluster: ClusterAccess,
+  cluster: ClusterLinkOptions,
   clock: Clock,
   until: ConditionVariable | null = null,
 ): Promise<ClusterLink> {
@@ -48,13 +48,13 @@ export function sourceAccessOptions(
   { source }: FollowDependencies,
   state: StandbyState,
   mayBeFenced: boolean = isTakingOver(phaseOf(state)),
-): ClusterAccess {
+): ClusterLinkOptions {
   const { clusterId, advertisedAddresses: addresses } = readStandbyNotes(state).source;
   return mayBeFenced ? { ...source, remembered: { clusterId, addresses } } : source;
 }
 
 async function connectToAny(
-  cluster: ClusterAccess,
+  cluster: ClusterLinkOptions,
   clock: Clock,
   until: ConditionVariable | null,
 ): Promise<ClusterLink> {
@@ -71,15 +71,15 @@ async function connectToAny(
   let isDecided = false;
   const deciding = Promise.race([
     asking,
-    first.promise.then(() => pause(clock, SLOW_ADDRESS_WAIT_MS)),
+    first.promise.then(() => pause(clock, GRACE_AFTER_FIRST_ANSWER_MS)),
   ]).finally(() => {
     isDecided = true;
     until?.notifyAll();
   });
   await (until?.until(() => isDecided) ?? deciding);
-  if (until?.hasEnded() === true) ready.clear();
+  if (until?.isClosed() === true) ready.clear();
   const answering = links.filter((link) => ready.has(link));
-  const candidates = majorityClusterAnswers(answering, links.length) ?? answering;
+  const candidates = keepAnswersOfMajorityCluster(answering, links.length) ?? answering;
   const [chosen] = candidates;
   const stranger = candidates.find((link) => link.clusterId !== chosen?.clusterId);
   for (const link of links) if (link !== chosen || stranger !== undefined) link[Symbol.dispose]();
@@ -109,7 +109,7 @@ async function connectToAny(
  * well below them.
  */
 export async function adoptSourceRateLimits(
-  { budget, loadAccounts, certificateName }: ClusterAccess,
+  { budget, loadAccounts, certificateName }: ClusterLinkOptions,
   link: ClusterLink,
 ): Promise<void> {
   try {
@@ -132,14 +132,14 @@ export async function adoptSourceRateLimits(
  * - "copy": it has the same id but entirely different members, and the recorded members still seem to exist.
  * - "elsewhere": it looks like the source but has a new address, and the old address still accepts connections.
  */
-type SourceMatch = "source" | "stranger" | "copy" | "elsewhere";
+type RelationToRecordedSource = "source" | "stranger" | "copy" | "elsewhere";
 
 /** Compares the connected cluster with the source that the standby has recorded. Rejects with ClusterCallError. */
-async function matchAgainstRecordedSource(
+async function compareClusterToRecordedSource(
   parts: FollowDependencies,
   link: ClusterLink,
   state: StandbyState,
-): Promise<SourceMatch> {
+): Promise<RelationToRecordedSource> {
   const { clusterId, addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const isAnyOpen = async (addresses: readonly string[]): Promise<boolean> =>
     (await Promise.all(addresses.map(parts.probePort))).includes("open");
@@ -157,17 +157,17 @@ async function matchAgainstRecordedSource(
  * Rejects with RaftKvError unless the connected cluster is the standby's source. `tolerated` lists the kinds of
  * mismatch that are accepted too.
  */
-export async function requireRecordedSource(
+export async function requireClusterIsRecordedSource(
   parts: FollowDependencies,
   link: ClusterLink,
   state: StandbyState,
-  ...tolerated: readonly SourceMatch[]
+  ...tolerated: readonly RelationToRecordedSource[]
 ): Promise<void> {
-  const identity = await matchAgainstRecordedSource(parts, link, state);
+  const identity = await compareClusterToRecordedSource(parts, link, state);
   if (identity === "source" || tolerated.includes(identity)) return;
   const { addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const advice = 'Check SOURCE, or replace the standby\'s data with "raftkv follow run --reload"';
-  throw followPreconditionError(
+  throw standbyPreconditionError(
     {
       stranger: `the source at ${link.address} is not the cluster that the standby has followed at ${source.join()}. ${advice}`,
       copy: `${link.address} may be a copy: it has no member of the source at ${advertised.join()}. ${advice}`,
@@ -177,19 +177,19 @@ export async function requireRecordedSource(
 }
 
 /** Resolves to a warning if the former source runs again after a takeover, and to null otherwise. */
-export async function fetchFormerSourceWarning(
-  cluster: ClusterAccess,
+export async function fetchWarningIfFormerSourceRuns(
+  cluster: ClusterLinkOptions,
   state: StandbyState,
 ): Promise<string | null> {
   const { clusterId, addresses: source, advertisedAddresses: advertised } = readStandbyNotes(state).source;
   const addresses = [...new Set([...source, ...advertised])];
   const answerers = await Promise.all(addresses.map((address) => identifyServerAt(cluster, address, "call")));
   const running = addresses.filter((_, at) => answerers[at]?.clusterId === clusterId);
-  return formerSourceRunningWarning(state, running);
+  return warningIfFormerSourceRuns(state, running);
 }
 
 /** Returns the warning that the former source answers at the `running` addresses, or null if there are none. */
-export function formerSourceRunningWarning(state: StandbyState, running: readonly string[]): string | null {
+export function warningIfFormerSourceRuns(state: StandbyState, running: readonly string[]): string | null {
   const phase = phaseOf(state);
   const harm =
     phase.name === "open" && phase.isSourceLost

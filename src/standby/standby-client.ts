@@ -5,7 +5,7 @@ import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
-import { followPreconditionError, STATUS_RPC } from "./rpc/calls.ts";
+import { standbyPreconditionError, STATUS_RPC } from "./rpc/calls.ts";
 import { LINK_CALL_TIMEOUT_MS, isTransientFailure, ClusterLink, LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { FollowDependencies } from "./dependencies.ts";
 
@@ -17,7 +17,7 @@ export class StandbyClient implements Disposable {
   clusterId = "";
   readonly #dependencies: Pick<FollowDependencies, "standby" | "clock" | "retryTimeoutMs">;
   #link: ClusterLink | null = null;
-  #pendingLink: Promise<ClusterLink> | null = null;
+  #cachedLinkPromise: Promise<ClusterLink> | null = null;
   #nextAddressIndex = 0;
   #isClosed = false;
 
@@ -25,7 +25,7 @@ export class StandbyClient implements Disposable {
     this.#dependencies = parts;
   }
 
-  readState(withLeases: boolean = false): Promise<StandbyReply> {
+  fetchStandbyState(withLeases: boolean = false): Promise<StandbyReply> {
     return this.call(
       READ_STANDBY_RPC,
       { withLeases },
@@ -34,10 +34,12 @@ export class StandbyClient implements Disposable {
   }
 
   /** Resolves to the standby's state. Rejects with RaftKvError if the cluster has never been a standby. */
-  async requireState(): Promise<StandbyState> {
-    const { state } = await this.readState();
+  async fetchStandbyStateOrFail(): Promise<StandbyState> {
+    const { state } = await this.fetchStandbyState();
     if (state === null)
-      throw followPreconditionError('the cluster at --address is no standby: begin with "raftkv follow run"');
+      throw standbyPreconditionError(
+        'the cluster at --address is no standby: begin with "raftkv follow run"',
+      );
     return state;
   }
 
@@ -62,14 +64,15 @@ export class StandbyClient implements Disposable {
     const { clock, standby } = this.#dependencies;
     const endMs = clock.nowMs() + retryTimeoutMs;
     for (let attempts = 1; ; attempts++) {
-      const opening = (this.#pendingLink ??= this.#connectToNextMember());
+      const opening = (this.#cachedLinkPromise ??= this.#connectToNextMember());
       let isOpen = false;
       try {
         const link = await opening;
         isOpen = true;
         return await use(link);
       } catch (error) {
-        if (this.#pendingLink === opening && (!isOpen || isTransientFailure(error))) this.#pendingLink = null;
+        if (this.#cachedLinkPromise === opening && (!isOpen || isTransientFailure(error)))
+          this.#cachedLinkPromise = null;
         const isOver = clock.nowMs() >= endMs && attempts >= standby.addresses.length;
         if (!isTransientFailure(error) || this.#isClosed || isOver) throw error;
       }

@@ -10,11 +10,11 @@
  */
 import { typedRpc } from "../client-core/rpcs.ts";
 import { probeAuthEnabled, latestRevision, USER_LIST_RPC, type RpcTarget } from "./rpc/calls.ts";
-import type { ClusterLink, ClusterAccess } from "./rpc/link.ts";
+import type { ClusterLink, ClusterLinkOptions } from "./rpc/link.ts";
 import type { FollowContext, ReadOnlyFollowContext } from "./claim.ts";
 import { allMembersHaveMinVersion } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
-import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
+import { waitBeforeNextSnapshotMs, SourceSnapshot } from "./snapshot.ts";
 import { corruptAlarmMemberIds } from "./rpc/fence.ts";
 
 const AUTH_STATUS_RPC = typedRpc("etcdserverpb.Auth", "AuthStatus");
@@ -35,18 +35,18 @@ const MIN_ETCD_MINOR_FOR_SAFE_FENCE = 6;
  */
 const INITIAL_AUTH_REVISION = 1;
 /**
- * Prepended to the stored `authVersion` to invalidate it. The stored value then cannot equal the source's, which makes
+ * Prepended to the stored `authEnabledAndRevision` to invalidate it. The stored value then cannot equal the source's, which makes
  * the agent check the users against a snapshot.
  */
-const UNVERIFIED_AUTH_VERSION_PREFIX = "doubted ";
+const PREFIX_FORCING_RECHECK_OF_USERS = "doubted ";
 
 /** The minimum pause between checks of users through /metrics. etcd renders all its metrics for each request, in about 5 ms. */
-const AUTH_METRIC_CHECK_PAUSE_MS = 400;
+const MIN_METRICS_POLL_INTERVAL_MS = 400;
 /**
  * The minimum pause between checks for changed users, if each check adds an entry to etcd's log. The agent's rate
- * limiter allows one such call a second, and `pollUsers` uses half of that rate.
+ * limiter allows one such call a second, and `copyUsersPeriodically` uses half of that rate.
  */
-const AUTH_STATUS_CHECK_PAUSE_MS = 2000;
+const MIN_AUTH_STATUS_POLL_INTERVAL_MS = 2000;
 
 export const USERS_NOT_COPIED_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
@@ -58,7 +58,7 @@ export const USERS_NOT_COPIED_MESSAGE =
  * If etcd's metrics do not provide the auth revision, it must be read with AuthStatus. That call adds an entry to
  * etcd's log, so it is made only if authentication is enabled or `mayLog` is true.
  */
-export async function readAuthVersion(
+export async function fetchAuthEnabledAndRevision(
   context: ReadOnlyFollowContext,
   mayLog: boolean = false,
 ): Promise<string | null> {
@@ -68,7 +68,7 @@ export async function readAuthVersion(
     // Disabling authentication increments etcd's auth revision, but enabling it does not. So if the revision is
     // unchanged, a stored "enabled" is still correct, whereas a stored "disabled" must be probed again.
     const isEnabled =
-      writer.notes.users.authVersion.endsWith(`true ${revision}`) ||
+      writer.notes.users.authEnabledAndRevision.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
     return `${isEnabled} ${revision}`;
   }
@@ -83,34 +83,46 @@ export async function readAuthVersion(
 
 /** Resolves to whether the source is known to have a change of users that still has to be copied. */
 export async function hasUncopiedUserChanges(context: ReadOnlyFollowContext): Promise<boolean> {
-  const { authVersion, isCopyingDisabled } = context.writer.notes.users;
-  return !isCopyingDisabled && ((await readAuthVersion(context, true)) ?? authVersion) !== authVersion;
+  const { authEnabledAndRevision, isCopyingDisabled } = context.writer.notes.users;
+  return (
+    !isCopyingDisabled &&
+    ((await fetchAuthEnabledAndRevision(context, true)) ?? authEnabledAndRevision) !== authEnabledAndRevision
+  );
 }
 
 /**
  * Forces the next check of users to use a snapshot, because a source that was rolled back can reach the same auth
  * revision with different users. Does nothing if the source has never had a user.
  */
-export function invalidateAuthVersion({ writer }: FollowContext): void {
-  const { authVersion: usersMark } = writer.notes.users;
-  if (usersMark !== `false ${INITIAL_AUTH_REVISION}` && !usersMark.startsWith(UNVERIFIED_AUTH_VERSION_PREFIX))
-    writer.updateNotes({ users: { authVersion: UNVERIFIED_AUTH_VERSION_PREFIX + usersMark } });
+export function forceRecheckOfUsers({ writer }: FollowContext): void {
+  const { authEnabledAndRevision: usersMark } = writer.notes.users;
+  if (
+    usersMark !== `false ${INITIAL_AUTH_REVISION}` &&
+    !usersMark.startsWith(PREFIX_FORCING_RECHECK_OF_USERS)
+  )
+    writer.updateNotes({ users: { authEnabledAndRevision: PREFIX_FORCING_RECHECK_OF_USERS + usersMark } });
 }
 
 /**
  * Returns whether the source is an etcd that serves anonymous calls. Authentication is then disabled, so its users have
  * no effect.
  */
-function allowsAnonymousCalls({ source, writer }: FollowContext): boolean {
-  return !source.isRaftKv && source.isAnonymous && !writer.notes.users.authVersion.includes("true");
+function sourceIsEtcdWithAuthDisabled({ source, writer }: FollowContext): boolean {
+  return (
+    !source.isRaftKv && source.isAnonymous && !writer.notes.users.authEnabledAndRevision.includes("true")
+  );
 }
 
 /** Returns the least time between two calls of `usersSeemUpToDate`. */
 export function usersCheckPauseMs(context: FollowContext): number {
   const { dependencies, source } = context;
-  if (source.isRaftKv || allowsAnonymousCalls(context) || !dependencies.source.budget.throttlesAllCalls)
+  if (
+    source.isRaftKv ||
+    sourceIsEtcdWithAuthDisabled(context) ||
+    !dependencies.source.budget.throttlesAllCalls
+  )
     return 0;
-  return source.didLastMetricFetchSucceed ? AUTH_METRIC_CHECK_PAUSE_MS : AUTH_STATUS_CHECK_PAUSE_MS;
+  return source.didLastMetricFetchSucceed ? MIN_METRICS_POLL_INTERVAL_MS : MIN_AUTH_STATUS_POLL_INTERVAL_MS;
 }
 
 /**
@@ -118,18 +130,18 @@ export function usersCheckPauseMs(context: FollowContext): number {
  * with RaftKvError.
  */
 export async function usersSeemUpToDate(context: FollowContext): Promise<boolean> {
-  if (allowsAnonymousCalls(context)) {
+  if (sourceIsEtcdWithAuthDisabled(context)) {
     // If authentication has been enabled, this read makes the connection log in, so that it is no longer anonymous.
     await latestRevision(context.source);
     if (context.source.isAnonymous) return true;
   }
   if (context.writer.notes.users.isCopyPending || context.writer.notes.users.isCopyingDisabled) return false;
-  const mark = await readAuthVersion(context);
+  const mark = await fetchAuthEnabledAndRevision(context);
   return !(await haveUsersChanged(context, mark));
 }
 
 async function haveUsersChanged({ source, writer }: FollowContext, mark: string | null): Promise<boolean> {
-  const copiedMark = writer.notes.users.authVersion.replace(UNVERIFIED_AUTH_VERSION_PREFIX, "");
+  const copiedMark = writer.notes.users.authEnabledAndRevision.replace(PREFIX_FORCING_RECHECK_OF_USERS, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await probeAuthEnabled(source);
   // If authentication is enabled, and the auth revision was readable at the last copy but is not now, assume that the
@@ -144,24 +156,24 @@ async function haveUsersChanged({ source, writer }: FollowContext, mark: string 
  * - "thorough": if the source is known to have users.
  * - "final": always.
  */
-export type UsersCheckDepth = "quick" | "thorough" | "final";
+export type UserChangeDetectionEffort = "quick" | "thorough" | "final";
 
 /**
  * Copies the source's users if they have changed. If the rate limiter allows no snapshot yet, marks the standby's users
  * as stale instead. Either way, it is then safe to copy the revisions received before this call. Calls must not
  * overlap. Rejects with RaftKvError.
  */
-export async function copyUsers(context: FollowContext, depth: UsersCheckDepth): Promise<void> {
+export async function copyUsers(context: FollowContext, depth: UserChangeDetectionEffort): Promise<void> {
   const { source, writer } = context;
   if (writer.notes.users.isCopyingDisabled) return;
   const hadUsers = await hasUsers(writer.standby);
-  const usersMark = await readAuthVersion(context, hadUsers || depth === "final");
+  const usersMark = await fetchAuthEnabledAndRevision(context, hadUsers || depth === "final");
   const awaitsUsers =
     (usersMark === null && writer.notes.users.isCopyPending) || (await haveUsersChanged(context, usersMark));
   // Record whether the standby's users are stale before downloading a snapshot, because the download may fail.
   if (awaitsUsers || writer.notes.users.isCopyPending)
     await writer.saveNotes({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
-  if (usersMark === writer.notes.users.authVersion) return;
+  if (usersMark === writer.notes.users.authEnabledAndRevision) return;
   const isDue = awaitsUsers || depth === "final" || (hadUsers && depth === "thorough");
   if (usersMark === null && !isDue) return;
   if (usersMark !== null && writer.phase.name === "sealed") await writer.saveNotes({}, { kind: "changed" });
@@ -171,11 +183,11 @@ export async function copyUsers(context: FollowContext, depth: UsersCheckDepth):
     awaitsUsers &&
     !(await hasAuthEnabled(writer.standby)) &&
     (usersMark?.startsWith("true") ?? (await probeAuthEnabled(source)));
-  const waitMs = await snapshotWaitMs(context, holdsKeys ? "keys" : "users");
+  const waitMs = await waitBeforeNextSnapshotMs(context, holdsKeys ? "keys" : "users");
   if (waitMs <= 0) {
     await using snapshot = await SourceSnapshot.download(context);
     await copyUsersFromSnapshot(context, snapshot, usersMark ?? "");
-    context.dependencies.source.budget.recordSnapshotUsed();
+    context.dependencies.source.budget.resetSnapshotBackoff();
   } else if (holdsKeys) {
     const wait = `the snapshot with its users, which comes in ${Math.ceil(waitMs / 1000)} s`;
     throw source.unavailableError(`it has enabled authentication, so new keys wait for ${wait}`);
@@ -188,7 +200,7 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
 
 /**
  * Copies the snapshot's users, unless they may have been changed while a fence disabled permission checks. The caller
- * must get `usersMark` from `readAuthVersion` before it downloads the snapshot, so that the next check detects any
+ * must get `usersMark` from `fetchAuthEnabledAndRevision` before it downloads the snapshot, so that the next check detects any
  * change that the snapshot missed.
  */
 export async function copyUsersFromSnapshot(
@@ -198,15 +210,17 @@ export async function copyUsersFromSnapshot(
 ): Promise<void> {
   const { dependencies, writer } = context;
   const { users, usersDigest } = await snapshot.readEncodedUsers();
-  if (usersDigest === writer.notes.users.digest) {
-    await writer.saveNotes({ users: { authVersion: usersMark, isCopyPending: false } });
-  } else if (writer.notes.users.isCopyingDisabled || (await mayBeUnsafelyFenced(context))) {
+  if (usersDigest === writer.notes.users.usersAndRolesDigest) {
+    await writer.saveNotes({ users: { authEnabledAndRevision: usersMark, isCopyPending: false } });
+  } else if (writer.notes.users.isCopyingDisabled || (await mightBeFencedAndSkippingAuth(context))) {
     await writer.saveNotes({ users: { isCopyingDisabled: true } });
     dependencies.log.warn(USERS_NOT_COPIED_MESSAGE);
   } else {
     await writer.write(
       { users },
-      { users: { authVersion: usersMark, digest: usersDigest, isCopyPending: false } },
+      {
+        users: { authEnabledAndRevision: usersMark, usersAndRolesDigest: usersDigest, isCopyPending: false },
+      },
     );
     dependencies.log.info("the users and roles of the source are copied");
   }
@@ -217,12 +231,12 @@ export async function fenceDisablesPermissionChecks(
   { dependencies, source }: Omit<FollowContext, "writer">,
   standby: RpcTarget,
 ): Promise<boolean> {
-  return (await mayRunEtcdWithUnsafeFence(dependencies.source, source)) && hasAuthEnabled(standby);
+  return (await mightSkipAuthWhenFenced(dependencies.source, source)) && hasAuthEnabled(standby);
 }
 
 /** Resolves to whether a member may run etcd before 3.6, which checks no permissions while it is fenced. */
-export async function mayRunEtcdWithUnsafeFence(
-  cluster: ClusterAccess,
+export async function mightSkipAuthWhenFenced(
+  cluster: ClusterLinkOptions,
   source: ClusterLink,
 ): Promise<boolean> {
   return (
@@ -231,7 +245,7 @@ export async function mayRunEtcdWithUnsafeFence(
 }
 
 /** Resolves to whether the source may be fenced now, in a way that lets unauthorized clients change its users. */
-export async function mayBeUnsafelyFenced(context: FollowContext): Promise<boolean> {
+export async function mightBeFencedAndSkippingAuth(context: FollowContext): Promise<boolean> {
   const { source, writer } = context;
   const mayBeFenced = isTakingOver(writer.phase) || (await corruptAlarmMemberIds(source)).length > 0;
   return mayBeFenced && writer.state.loads > 0 && fenceDisablesPermissionChecks(context, writer.standby);
@@ -256,12 +270,12 @@ export async function returnToFollowing(context: FollowContext): Promise<void> {
  * snapshot, and the rate limiter allows none now.
  */
 async function areUsersProvenEqual(context: FollowContext): Promise<boolean> {
-  const { authVersion: usersMark, digest: usersDigest } = context.writer.notes.users;
-  const mark = await readAuthVersion(context, true);
+  const { authEnabledAndRevision: usersMark, usersAndRolesDigest: usersDigest } = context.writer.notes.users;
+  const mark = await fetchAuthEnabledAndRevision(context, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
-  if ((await snapshotWaitMs(context, "users")) > 0) return false;
+  if ((await waitBeforeNextSnapshotMs(context, "users")) > 0) return false;
   await using snapshot = await SourceSnapshot.download(context);
-  context.dependencies.source.budget.recordSnapshotUsed();
+  context.dependencies.source.budget.resetSnapshotBackoff();
   return (await snapshot.readEncodedUsers()).usersDigest === usersDigest;
 }
 

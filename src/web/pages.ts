@@ -1,6 +1,6 @@
 /** Serves the web pages. This is the only file of web/ that runs in a RaftKV process. */
 import { basename } from "node:path";
-import { defined } from "../base/assert.ts";
+import { requireDefined } from "../base/assert.ts";
 import dashboard from "./dashboard/dashboard.html";
 import playground from "./playground/playground.html";
 
@@ -47,7 +47,10 @@ async function bundledPageFiles(
   page: Bun.HTMLBundle,
 ): Promise<readonly (readonly [name: string, file: Blob])[]> {
   if (Bun.isStandaloneExecutable) {
-    return defined(page.files, `${page.index} is not bundled`).map(({ path }) => [path, Bun.file(path)]);
+    return requireDefined(page.files, `${page.index} is not bundled`).map(({ path }) => [
+      path,
+      Bun.file(path),
+    ]);
   }
   const { outputs } = await Bun.build({ entrypoints: [page.index], publicPath: "/" });
   return outputs.map((output) => [output.path, output]);

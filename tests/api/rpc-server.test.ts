@@ -1,12 +1,12 @@
 import { connect as connectSocket, type Socket } from "node:net";
 import { afterEach, expect, test } from "bun:test";
 import { PREFACE } from "../../src/net/grpc/http2/connection.ts";
-import { SETTING } from "../../src/net/grpc/http2/settings.ts";
+import { SETTING_ID } from "../../src/net/grpc/http2/settings.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { grpcErrorWithReason } from "../../src/net/wire/etcd-errors.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
-import { encodeText } from "../../src/base/text.ts";
+import { encodeWtf8 } from "../../src/base/text.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { rawClient } from "../net/grpc/raw-peer.ts";
@@ -69,7 +69,7 @@ longTest("I3: requests of other servers do not wait behind a flood of client cal
   await peer?.call("ReadIndex", {}, TIMEOUT_MS);
   const flood = clients.flatMap((client) =>
     Array.from({ length: calls / clients.length }, () =>
-      client.call("Get", { arg: encodeText("k") }, TIMEOUT_MS),
+      client.call("Get", { arg: encodeWtf8("k") }, TIMEOUT_MS),
     ),
   );
   await waitFor("the flood has begun", () => served.includes("client"));
@@ -93,7 +93,7 @@ test("I2: bytes that are not HTTP close their connection, and disturb no other",
 test("I2: messages of several megabytes arrive unchanged in both directions", async () => {
   const { port } = await serve({ Get: async ({ arg }) => ({ value: Buffer.from(arg) }) });
   const text = "x".repeat(8_000_000);
-  const { value } = await connect(port).call("Get", { arg: encodeText(text) }, TIMEOUT_MS);
+  const { value } = await connect(port).call("Get", { arg: encodeWtf8(text) }, TIMEOUT_MS);
   expect(value.toString() === text).toBe(true);
 });
 
@@ -103,7 +103,7 @@ longTest("I3: a client that does not read large answers is closed before they ta
     ping: async () => ({ success: true }),
   });
   closers.push(closeAll);
-  const peer = rawClient(port, [[SETTING.initialWindowBytes, 0]]);
+  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
   for (let id = 1; id < 512; id += 2) peer.call(id, "/raft.KeyValueStore/Get");
   peer.flush();
   await waitFor("it is closed", () => peer.isClosed);
@@ -121,7 +121,7 @@ longTest("F4: a server that closes answers calls in flight, and cuts off those t
   });
   const [ended, stuck] = ["slow", "stuck"].map((key) =>
     connect(port)
-      .call("Get", { arg: encodeText(key) }, TIMEOUT_MS)
+      .call("Get", { arg: encodeWtf8(key) }, TIMEOUT_MS)
       .then(
         ({ value }) => value.toString(),
         (error: unknown) => error,

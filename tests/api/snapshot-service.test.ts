@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { snapshotMethod, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
+import { createSnapshotMethod, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
 import type { ReadReadiness } from "../../src/engine/node/linearizable-reads.ts";
 import type { RaftStatus } from "../../src/engine/raft/status.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
-import { TurnQueue } from "../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../src/net/grpc/server/turn-queue.ts";
 import { put } from "../engine/kv/command-arbitrary.ts";
 import { machineAfter } from "../engine/kv/machines.ts";
 import { MEMBERS } from "../engine/storage/sample-log.ts";
@@ -28,15 +28,15 @@ async function outcomeIn(situation: Situation): Promise<string> {
   const context = {
     machine,
     clusterId: "c",
-    queue: new TurnQueue(),
+    queue: new FairScheduler(),
     hasLeader: () => status.leaderId !== null,
     node: {
       awaitLinearizableRead: async () => readiness,
       status: () => status,
       termAt: () => 1,
-      logFeed: { awaitsStandbyLoad: false },
+      logFeed: { isStandbyAwaitingFirstCopy: false },
     },
-    rights: { isCatchingUp, check() {}, authorOf: () => "" },
+    authorizer: { isCatchingUp, check() {}, authorOf: () => "" },
     audit: { recordDownload() {} },
     log: { warn: (message: string) => events.push(message) },
     clock: {
@@ -58,7 +58,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     header: () => `${needsLeader}`,
     markHandlerRunning() {},
     send() {},
-    sendPart() {
+    sendPartOfMessage() {
       const [pressure, afterMs = 0] = situation.pressed ?? [];
       nowMs += afterMs;
       if (pressure !== undefined) machine.store.segments.pins.evictBefore(Infinity, pressure);
@@ -66,7 +66,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     end: () => resolve("sent"),
     fail: ({ message }: Error) => resolve(message),
   };
-  snapshotMethod(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
+  createSnapshotMethod(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
   events.push(await promise);
   expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);
   return events.join("; ");

@@ -4,7 +4,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createCa, createCertificate, type CertificateSubject } from "../../src/cli/shared/certificates.ts";
-import { PLAIN_DIALER } from "../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../src/net/dialer.ts";
 import { openTls } from "../../src/net/grpc/client/client-socket.ts";
 import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
@@ -15,7 +15,7 @@ import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
-import { AuthGuard, NO_USERS, type UserAuthView, type GuardOptions } from "../../src/auth/guard.ts";
+import { AuthGuard, NO_USERS, type UserAuthView, type AuthGuardOptions } from "../../src/auth/guard.ts";
 import { cachedIdentityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
 import {
   PRIVILEGE_CLASS_BY_PATH,
@@ -43,7 +43,7 @@ const USERS: UserAuthView = {
 };
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-rights-"));
-const authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: at("secret") });
+const authenticator = new Authenticator({ dialer: ANONYMOUS_PLAINTEXT_DIALER, secretPath: at("secret") });
 const serverCredentials = authenticator.privilegedDialer.credentials;
 const credentials = new Map<string, TlsCredentials>();
 
@@ -77,7 +77,7 @@ function credentialsAs(name: string): TlsCredentials {
 
 /** Serves every call of rights.ts. Returns the port. `onCall` sees the calls that are allowed. */
 async function serve(
-  options: Partial<GuardOptions>,
+  options: Partial<AuthGuardOptions>,
   onCall: (served: ServerCall) => void = () => {},
 ): Promise<number> {
   const port = await freePorts(1);
@@ -99,7 +99,7 @@ async function serve(
       Object.fromEntries(Array.from(PRIVILEGE_CLASS_BY_PATH.keys(), (path) => [path, method])),
     ),
     tls: options.isEncrypted === false ? null : tls,
-    authorize: (each, path) => guard.check(each, path),
+    authorize: (each, path) => guard.authorizeUnlessDeferred(each, path),
   });
   await server.listen(["127.0.0.1"], port);
   recordListenStart(port);

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { metadataFields } from "../../src/net/grpc/metadata.ts";
-import { type CallOrigin, PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
+import { type IdentifiableCall, PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 
 test.each(["a\nb", "a\rb", "a\0b"])(
   "a certificate with the name %j names no user, and its calls can be passed on",
   (name) => {
     const certificate = { keyUsage: [], toLegacyObject: () => ({ subject: { CN: name } }) };
-    const call = { header: () => null, connection: { certificate } } as unknown as CallOrigin;
+    const call = { header: () => null, connection: { certificate } } as unknown as IdentifiableCall;
     expect(() =>
       metadataFields(PLAIN_AUTHENTICATOR.forwardingCredentialsOf(call)("127.0.0.1:1")),
     ).not.toThrow();

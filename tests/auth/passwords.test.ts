@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
 import type { Clock } from "../../src/base/clock.ts";
-import { Passwords } from "../../src/auth/passwords.ts";
+import { PasswordService } from "../../src/auth/passwords.ts";
 import { longTest } from "../long-test.ts";
 
 const HERE = "10.0.0.1";
@@ -29,7 +29,7 @@ class StoppedClock implements Clock {
 }
 
 longTest("only the password of a hash is correct, and no password of a missing user", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   const hash = await passwords.hash("p\xc3\xb6");
   expect(hash).not.toContain("p\xc3\xb6");
   const attempts = [
@@ -44,7 +44,7 @@ longTest("only the password of a hash is correct, and no password of a missing u
 
 longTest("after a wrong password, only attempts for the same user wait", async () => {
   const clock = new StoppedClock();
-  const passwords = new Passwords(clock, "k");
+  const passwords = new PasswordService(clock, "k");
   const hash = await passwords.hash("right");
   expect(await passwords.verifyPassword("ann", "wrong", hash, HERE)).toBe(false);
   let isAnswered = false;
@@ -56,7 +56,7 @@ longTest("after a wrong password, only attempts for the same user wait", async (
 });
 
 longTest("a user who has logged in before does not wait for those who guess", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
   expect(await passwords.verifyPassword("ann", "right", hash, HERE)).toBe(true);
   expect(await passwords.verifyPassword("ann", "wrong", hash, HERE)).toBe(false);
@@ -64,7 +64,7 @@ longTest("a user who has logged in before does not wait for those who guess", as
 });
 
 test("a thousand clients with the same password wait for one hash, and few guesses wait", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
   const clients = Array.from({ length: 1000 }, () => passwords.verifyPassword("ann", "right", hash, HERE));
   const guesses = Array.from({ length: 10 }, (_, n) => passwords.verifyPassword("bob", `${n}`, hash, HERE));
@@ -74,7 +74,7 @@ test("a thousand clients with the same password wait for one hash, and few guess
 });
 
 test("a client that guesses too fast learns nothing from the right password, which works from another address", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
   await passwords.verifyPassword("ann", "right", hash, HERE);
   for (let n = 0; n < 5; n += 1) void passwords.verifyPassword("ann", `${n}`, hash, ELSEWHERE);
@@ -85,7 +85,7 @@ test("a client that guesses too fast learns nothing from the right password, whi
 });
 
 test("guesses from many addresses each take a slow hash, also the right one", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   using verify = spyOn(Bun.password, "verify").mockImplementation(async (given) => `${given}` === "right");
   await passwords.verifyPassword("ann", "right", "hash", HERE);
   for (let n = 0; n < 10; n += 1) await passwords.verifyPassword("ann", `${n}`, "hash", `10.0.1.${n}`);
@@ -95,7 +95,7 @@ test("guesses from many addresses each take a slow hash, also the right one", as
 });
 
 test("guesses for many users from one address delay a login from another by one hash", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   using verify = spyOn(Bun.password, "verify").mockResolvedValue(false);
   const guesses = Array.from({ length: 200 }, (_, n) =>
     passwords.verifyPassword(`${n}`, "x", null, ELSEWHERE),
@@ -108,7 +108,7 @@ longTest("a missing user costs the same hash and the same pause as a wrong passw
   const costs: unknown[] = [];
   for (const exists of [true, false]) {
     const clock = new StoppedClock();
-    const passwords = new Passwords(clock, "k");
+    const passwords = new PasswordService(clock, "k");
     using verify = spyOn(Bun.password, "verify");
     await passwords.verifyPassword("ann", "wrong", exists ? await passwords.hash("right") : null, HERE);
     await Bun.sleep(0);
@@ -121,7 +121,7 @@ longTest("a missing user costs the same hash and the same pause as a wrong passw
 longTest(
   "a password of up to 72 bytes gets a hash that etcd can check, and every byte of a longer one counts",
   async () => {
-    const passwords = new Passwords(new StoppedClock(), "k");
+    const passwords = new PasswordService(new StoppedClock(), "k");
     const [short, long] = ["x".repeat(72), "x".repeat(73)];
     expect(await passwords.hash(short)).toStartWith("$2b$10$");
     const hash = await passwords.hash(long);
@@ -133,7 +133,7 @@ longTest(
 );
 
 test("as in etcd, a bcrypt hash covers the first 72 bytes, and a malformed hash matches nothing", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   const hash = await Bun.password.hash("x".repeat(72), { algorithm: "bcrypt", cost: 4 });
   expect(await passwords.verifyPassword("a", "x".repeat(100), hash.replace("$2b$", "$2a$"), HERE)).toBe(true);
   expect(await passwords.verifyPassword("b", "x".repeat(71), hash, HERE)).toBe(false);
@@ -141,7 +141,7 @@ test("as in etcd, a bcrypt hash covers the first 72 bytes, and a malformed hash 
 });
 
 test("new hashes have the chosen cost, and so has the check for a missing user", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k", 4);
+  const passwords = new PasswordService(new StoppedClock(), "k", 4);
   expect(await passwords.hash("right")).toStartWith("$2b$04$");
   using verify = spyOn(Bun.password, "verify");
   expect(await passwords.verifyPassword("nobody", "right", null, HERE)).toBe(false);
@@ -149,7 +149,7 @@ test("new hashes have the chosen cost, and so has the check for a missing user",
 });
 
 test.each([1, 300])("300 users who log in at once from %d addresses all get in", async (addresses) => {
-  const passwords = new Passwords(new StoppedClock(), "k");
+  const passwords = new PasswordService(new StoppedClock(), "k");
   using verify = spyOn(Bun.password, "verify").mockResolvedValue(true);
   const logins = Array.from({ length: 300 }, (_, n) =>
     passwords.verifyPassword(`${n}`, "right", `hash ${n}`, `${n % addresses}`),
@@ -160,7 +160,7 @@ test.each([1, 300])("300 users who log in at once from %d addresses all get in",
 
 test("a login that is given up costs no hash unless it is repeated, and pauses the next guess", async () => {
   const clock = new StoppedClock();
-  const passwords = new Passwords(clock, "k");
+  const passwords = new PasswordService(clock, "k");
   using verify = spyOn(Bun.password, "verify").mockResolvedValue(true);
   const logins = await Promise.allSettled([
     passwords.verifyPassword("ann", "guess", "hers", HERE, { isOver: true }),

@@ -1,23 +1,23 @@
 /** Rights that are as fresh as the data, at servers that are behind. */
 import { expect, test } from "bun:test";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
-import { singleKey } from "../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../src/engine/kv/key-range.ts";
 import { Leases } from "../../src/engine/kv/leases.ts";
 import type { Node } from "../../src/engine/node/node.ts";
 import { AuthGuard } from "../../src/auth/guard.ts";
-import { ResponseHeaders } from "../../src/api/etcd/header.ts";
+import { ResponseHeaderEncoder } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { WriteCaller } from "../../src/routing/pending-writes.ts";
 import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
-import { createUserAuthView, readPermissionsFor, Authorizer } from "../../src/auth/rights.ts";
+import { createUserAuthView, permissionsNeededToRead, Authorizer } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
-import { permissionsOfOperation } from "../../src/engine/kv/auth/required-permissions.ts";
+import { permissionsNeededForOperation } from "../../src/engine/kv/auth/required-permissions.ts";
 
-const RANGE = singleKey("k");
+const RANGE = singleKeyRange("k");
 const WRITER: readonly AuthChange[] = [
   { kind: "addUser", user: "root", passwordHash: "h" },
   { kind: "grantRole", user: "root", role: "root" },
@@ -71,7 +71,7 @@ function serverAfter(
     authenticator: PLAIN_AUTHENTICATOR,
     // A token counts once this server knows that authentication is enabled.
     identityOf: () => (machine.auth.isEnabled ? { kind: "user", name: "ann" } : { kind: "anonymous" }),
-    allows: () => true,
+    mayCallMethod: () => true,
     authorize: () => ({ kind: "user", name: "ann" }),
     reportRefusal: (_: unknown, error: Error) => {
       refusals.push(error.message);
@@ -79,11 +79,11 @@ function serverAfter(
     },
   } as unknown as AuthGuard;
   const rights = new Authorizer(guard, node, machine, machine);
-  const headers = new ResponseHeaders("c", 0, () => 1);
+  const headers = new ResponseHeaderEncoder("c", 0, () => 1);
   const access = new StoreAccess(
     node,
     { mayHaveEvictedCall: () => false },
-    { writes } as unknown as Routing,
+    { writeRouting: writes } as unknown as Routing,
     headers,
     new VirtualClock(),
     rights,
@@ -165,7 +165,7 @@ test("I4: the keys of a lease are checked once, however many puts of a transacti
   leases.moveKey("leased", 0n, 1n);
   const put = { kind: "put", key: "k", value: "", lease: 1n, wantsFormer: false } as const;
   const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
-  const needs = [...permissionsOfOperation({ ...inner, success: [inner] }, { leases })];
+  const needs = [...permissionsNeededForOperation({ ...inner, success: [inner] }, { leases })];
   expect(needs.filter((need) => need !== "root" && need.range.start === "leased")).toHaveLength(1);
 });
 
@@ -185,11 +185,11 @@ test("a stream from before authentication was enabled goes on if its certificate
         connection: { certificate },
         header: (name: string) => (name === ":path" ? "/etcdserverpb.Watch/Watch" : null),
       } as unknown as StoreCaller,
-      () => readPermissionsFor(["k"]),
+      () => permissionsNeededToRead(["k"]),
     );
   });
   const goOn = (): boolean[] =>
-    holders.map((holder) => rights.permissionErrorFor(holder, () => readPermissionsFor(["k"])) === null);
+    holders.map((holder) => rights.permissionErrorFor(holder, () => permissionsNeededToRead(["k"])) === null);
   applyAll(machine, WRITER.slice(-1).map(authCommand));
   expect(goOn()).toEqual([true, false, false]);
   applyAll(machine, [authCommand(REVOKED)]);
@@ -199,6 +199,6 @@ test("a stream from before authentication was enabled goes on if its certificate
 test("a request for keys within a range may go on only if the user has rights there", () => {
   const { rights } = serverAfter([], [], "leader");
   const mayTouch = (key: string) =>
-    rights.mayAccessKeys(ANN as never, { operation: null, within: singleKey(key) });
+    rights.mayAccessKeys(ANN as never, { operation: null, within: singleKeyRange(key) });
   expect([mayTouch("k"), mayTouch("other")]).toEqual([true, false]);
 });

@@ -6,7 +6,7 @@ import {
   isUndamagedAndStartable,
   type ServerInspection,
 } from "../../src/backup/inspection.ts";
-import { logFileName, listServers } from "../../src/engine/storage/server-files.ts";
+import { logFileName, listServerIdsOnDisk } from "../../src/engine/storage/server-files.ts";
 import { decodeStateFile, encodeStateFile } from "../../src/engine/storage/state-file.ts";
 import { writeInspectedServer } from "../engine/storage/recovery/inspected-server.ts";
 import { contents, IDENTITY } from "../engine/storage/sample-log.ts";
@@ -32,7 +32,7 @@ async function inspect(fs: FileSystem, isRunning = false): Promise<ServerInspect
   const readOnly: FileSystem = {
     exists: (path) => fs.exists(path),
     bootId: () => fs.bootId(),
-    identityOf: (path) => fs.identityOf(path),
+    uniqueFileIdOf: (path) => fs.uniqueFileIdOf(path),
     metadataOf: (path) => fs.metadataOf(path),
     readFile: (path) => fs.readFile(path),
     listDirectory: (path) => fs.listDirectory(path),
@@ -78,8 +78,8 @@ test("the servers of a directory are those with a state file or a directory", as
   await fs.writeFile(`${DIR}/server_3.json`, Buffer.from("{}"));
   await fs.writeFile(`${DIR}/server_4.log`, Buffer.from(""));
   await fs.writeFile(`${DIR}/cluster.json`, Buffer.from("{}"));
-  expect(await listServers(fs, DIR)).toEqual([1, 3, 7]);
-  expect(await listServers(fs, "elsewhere")).toEqual([]);
+  expect(await listServerIdsOnDisk(fs, DIR)).toEqual([1, 3, 7]);
+  expect(await listServerIdsOnDisk(fs, "elsewhere")).toEqual([]);
 });
 
 test("P3, P7: a torn write and left-over files are repairs of the next start, not damage", async () => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { encodeText } from "../../src/base/text.ts";
+import { encodeWtf8 } from "../../src/base/text.ts";
 import { formatLine, readJsonLines } from "../../src/backup/json-lines.ts";
 import { LineError, type ImportLine } from "../../src/backup/records.ts";
 import { longTest } from "../long-test.ts";
@@ -24,7 +24,7 @@ async function read(text: string | Uint8Array, chunkBytes = 7) {
 test("I1: all bytes are read as they were written, in chunks of any size", async () => {
   // fc.string takes a second to prepare all characters.
   const characters = fc.array(fc.integer({ min: 0, max: 0xffff }), { maxLength: 10 });
-  const text = characters.map((codes) => encodeText(String.fromCharCode(...codes)).toString("latin1"));
+  const text = characters.map((codes) => encodeWtf8(String.fromCharCode(...codes)).toString("latin1"));
   const bytes = fc.uint8Array().map((each) => Buffer.from(each).toString("latin1"));
   const either = fc.oneof(text, bytes);
   const ttl = fc.option(fc.integer({ min: 1 }));

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { BatchFile } from "../../src/backup/batch-file.ts";
+import { SpillFile } from "../../src/backup/batch-file.ts";
 import { sortKeepingLastDuplicate } from "../../src/backup/key-order.ts";
 
 interface Item {
@@ -22,7 +22,7 @@ test.each([
   async (length, runBytes) => {
     const items = Array.from({ length }, (_, at) => ({ key: `\xff${(at * 7919) % 1009}`, at }));
     const last = new Map(items.map((item) => [item.key, item]));
-    await using file = await BatchFile.create<Item>(tmpdir());
+    await using file = await SpillFile.create<Item>(tmpdir());
     const sorted = (await Array.fromAsync(sortKeepingLastDuplicate(pagesOf(items), file, runBytes))).flat();
     expect<unknown>(sorted).toEqual([...last.keys()].toSorted().map((key) => last.get(key)));
   },

@@ -1,13 +1,13 @@
 import { describe, expect, test } from "bun:test";
 import { array, assert, constantFrom, integer, property, string, uint8Array } from "fast-check";
-import { decodeText, encodeText, isWtf8 } from "../../src/base/text.ts";
+import { decodeWtf8, encodeWtf8, isWtf8 } from "../../src/base/text.ts";
 import { longTest } from "../long-test.ts";
 
 describe("keys and values", () => {
   test("I1: every string is decoded exactly, also with lone surrogates", () => {
     assert(
       property(string({ unit: integer({ min: 0, max: 0xffff }).map((u) => String.fromCharCode(u)) }), (s) => {
-        expect(decodeText(encodeText(s))).toBe(s);
+        expect(decodeWtf8(encodeWtf8(s))).toBe(s);
       }),
     );
   });
@@ -15,13 +15,13 @@ describe("keys and values", () => {
   longTest("I1: strings without lone surrogates are encoded as UTF-8", () => {
     assert(
       property(string({ unit: "binary" }), (s) => {
-        expect(encodeText(s).equals(Buffer.from(s, "utf8"))).toBe(true);
+        expect(encodeWtf8(s).equals(Buffer.from(s, "utf8"))).toBe(true);
       }),
     );
   });
 
   test("I1: a leading byte order mark is kept", () => {
-    expect(decodeText(Buffer.from("\ufeffx"))).toBe("\ufeffx");
+    expect(decodeWtf8(Buffer.from("\ufeffx"))).toBe("\ufeffx");
   });
 
   test("I2: invalid bytes are refused", () => {
@@ -34,18 +34,18 @@ describe("keys and values", () => {
       [0xed, 0xa0],
       [0x61, 0xed],
     ];
-    for (const bytes of invalid) expect(decodeText(Uint8Array.from(bytes))).toBeNull();
+    for (const bytes of invalid) expect(decodeWtf8(Uint8Array.from(bytes))).toBeNull();
   });
 
   test("I2: a surrogate pair that is encoded as two characters is refused", () => {
-    expect(decodeText(Uint8Array.from([0xed, 0xa0, 0xbd, 0xed, 0xb8, 0x80]))).toBeNull();
+    expect(decodeWtf8(Uint8Array.from([0xed, 0xa0, 0xbd, 0xed, 0xb8, 0x80]))).toBeNull();
   });
 
   test("I1: bytes are either refused or encoded again exactly", () => {
     assert(
       property(uint8Array({ maxLength: 12 }), (bytes) => {
-        const text = decodeText(bytes);
-        if (text !== null) expect(encodeText(text).equals(bytes)).toBe(true);
+        const text = decodeWtf8(bytes);
+        if (text !== null) expect(encodeWtf8(text).equals(bytes)).toBe(true);
       }),
       { numRuns: 2000 },
     );
@@ -57,7 +57,7 @@ test("I2: bytes are text exactly if they can be decoded", () => {
   assert(
     property(parts, (hex) => {
       const bytes = Buffer.from(hex.join(""), "hex");
-      expect(isWtf8(bytes)).toBe(decodeText(bytes) !== null);
+      expect(isWtf8(bytes)).toBe(decodeWtf8(bytes) !== null);
     }),
     { numRuns: 2000 },
   );

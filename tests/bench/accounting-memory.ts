@@ -8,7 +8,7 @@ import { FinishedCallPublisher, type CallingClient } from "../../src/api/load/fi
 import type { Authenticator } from "../../src/auth/identity.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
-import { MAX_TOP_SAMPLING_SECONDS } from "../../src/net/wire/arguments.ts";
+import { TOP_COMMAND_MAX_SAMPLING_SECONDS } from "../../src/net/wire/arguments.ts";
 import type { GoalResult } from "./scale-table.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 
@@ -57,7 +57,7 @@ const timers: (() => void)[] = [];
 let nowMs = 0;
 const beforeMb = heapMb();
 const accounting = new LoadAccounting({
-  finishedCalls: calls,
+  finishedCallPublisher: calls,
   clock: {
     setTimer(_delayMs, action) {
       timers.push(action);
@@ -79,11 +79,11 @@ for (let index = 0; index < PREFIXES; index++) {
   if (nowMs % 1000 === 0) for (const action of timers.splice(0)) action();
 }
 
-const counted = accounting.recentLoad(MAX_TOP_SAMPLING_SECONDS).tables.total.calls;
+const counted = accounting.recentLoad(TOP_COMMAND_MAX_SAMPLING_SECONDS).tables.total.calls;
 const row: GoalResult = {
   what: "heap of the accounting, with 10,000 clients and a million distinct prefixes",
   goal: `≤ ${BOUND_MB} MB`,
-  measured: `${grownMb.toFixed(1)} MB, with ${counted} calls in the last ${MAX_TOP_SAMPLING_SECONDS} s`,
-  isMet: grownMb <= BOUND_MB && counted === (PREFIXES / SECONDS) * MAX_TOP_SAMPLING_SECONDS,
+  measured: `${grownMb.toFixed(1)} MB, with ${counted} calls in the last ${TOP_COMMAND_MAX_SAMPLING_SECONDS} s`,
+  isMet: grownMb <= BOUND_MB && counted === (PREFIXES / SECONDS) * TOP_COMMAND_MAX_SAMPLING_SECONDS,
 };
 process.stdout.write(`${JSON.stringify(row)}\n`);

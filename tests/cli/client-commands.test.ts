@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { encodeText } from "../../src/base/text.ts";
+import { encodeWtf8 } from "../../src/base/text.ts";
 import type { ClusterStatus } from "../../src/net/wire/wire.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { members, vitals } from "../health/fake-members.ts";
@@ -199,7 +199,7 @@ longTest("member add, promote and remove send the server's id and options", asyn
 test("replace prints where the old files are", async () => {
   await using frontend = await fakeFrontend({
     ReplaceServer: async ({ arg }) => ({
-      value: encodeText(arg === 1 ? "/state/server_1.replaced-now" : ""),
+      value: encodeWtf8(arg === 1 ? "/state/server_1.replaced-now" : ""),
     }),
   });
   const withFiles = await succeed(frontend, "replace", "1");

@@ -46,6 +46,6 @@ test("the status among the causes decides, unless an earlier attempt is in doubt
 
 test("C2: only from RaftKV does an exceeded deadline show that a write was not proposed", () => {
   expect(
-    [true, false].map((isRaftKv) => classify(errorStatusOf(NOT_PROPOSED_ERROR), isRaftKv).effect),
+    [true, false].map((isRaftKv) => classify(errorStatusOf(NOT_PROPOSED_ERROR), isRaftKv).writeEffect),
   ).toEqual(["none", "unknown"]);
 });

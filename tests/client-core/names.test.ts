@@ -41,14 +41,18 @@ test.each(["keeps", "rotates"])(
     const connection: FailoverConnection = new FailoverConnection({
       grpc,
       dial: (address, round) =>
-        new SocketChannel(grpc, address, { lookUp, tlsHandshake: null, previousDialCount: round }),
+        new SocketChannel(grpc, address, {
+          resolveHostToIps: lookUp,
+          performTlsHandshake: null,
+          earlierDialsToAddress: round,
+        }),
       metadataFor: () => ({}),
       addresses: [`members:${port}`],
       account: null,
       timeoutMs: 60_000,
     });
     stack.defer(() => connection.close());
-    const answer = connection.write(RPCS.revoke, { ID: 1 }, connection.newBudget());
+    const answer = connection.write(RPCS.revoke, { ID: 1 }, connection.newTimeBudget());
     expect(await answer.catch(({ code }) => code)).toBe("leaseExpired");
   },
 );

@@ -12,12 +12,12 @@ test.each([
 ])("after %p, a foreign cluster counts as the replacement: %p", (details, isReplaced) => {
   const detector = new ClusterReplacementDetector(["a", "b"]);
   detector.recordOwnClusterAnswer("a");
-  expect(detector.recordOtherClusterAnswer("a", 0)).toBe(false);
+  expect(detector.recordMismatchAndCheckReplaced("a", 0)).toBe(false);
   const cause = Object.assign(new Error(details), {
     code: STATUS.unavailable,
     details,
     metadata: new Metadata(),
   });
-  detector.resetIfNoLeaderError(toAttemptFailure(cause, { address: "b", isRaftKv: true }).error);
-  expect(detector.recordOtherClusterAnswer("a", 5000)).toBe(isReplaced);
+  detector.resetIfErrorMeansNoLeader(toAttemptFailure(cause, { address: "b", isRaftKv: true }).error);
+  expect(detector.recordMismatchAndCheckReplaced("a", 5000)).toBe(isReplaced);
 });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../src/base/random.ts";
 import { META_OFFSETS, metaChecksum, PAGE_HEADER_BYTES } from "../../src/etcd-files/bbolt/page.ts";
@@ -151,7 +151,7 @@ describe("a conversion", async () => {
   test("O5 is refused if only the log has the end of a lease, whose id was then granted again", async () => {
     const fs = before.copyDurableState().mount();
     const { state, sourceDescription } = await clusterIn(fs, "/b");
-    const { id } = defined(state.store.leases.all().next().value, "the recording has a lease");
+    const { id } = requireDefined(state.store.leases.all().next().value, "the recording has a lease");
     await appendToLog(fs, `/b/member/${LOG}`, [grant(77n), revoke(77n)]);
     expect((await clusterIn(fs, "/b")).sourceDescription).toBe(sourceDescription);
     await appendToLog(fs, `/b/member/${LOG}`, [revoke(id), grant(id)]);

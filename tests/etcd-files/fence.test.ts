@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { streamBboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../src/etcd-files/data-directory.ts";
-import { BUCKETS, META_KEYS } from "../../src/etcd-files/schema.ts";
+import { BUCKETS, KEYS_IN_META_BUCKET } from "../../src/etcd-files/schema.ts";
 import { appendToLog, grant, LOG, type LoggedRequest } from "./logged-requests.ts";
 import { bytesOf, etcdDisk } from "./recorded.ts";
 
@@ -43,16 +43,19 @@ describe.each(["3.4.23", "3.7.4"])("a fence of etcd %s", async (version) => {
   async function open(log: string, alarmed: readonly bigint[] = [FENCE]): Promise<EtcdDirectory> {
     const fs = disk.copyDurableState().mount();
     const words = log.split(" ");
-    const requests = words.filter((word) => word !== "|").map((word) => defined(REQUESTS[word], word));
+    const requests = words.filter((word) => word !== "|").map((word) => requireDefined(REQUESTS[word], word));
     await appendToLog(fs, `${MEMBER}/member/${LOG}`, requests);
 
     const path = `${MEMBER}/member/snap/db`;
-    const bolt = new BoltReader(path, defined(await disk.mount().openRead(path), "it was recorded"));
+    const bolt = new BoltReader(path, requireDefined(await disk.mount().openRead(path), "it was recorded"));
     const index = Buffer.alloc(8);
     index.writeUInt32BE(999 + words.indexOf("|"), 4);
     const copyOf = (bucket: string) => () =>
       Array.from(bolt.items(bucket), ({ key, value }) =>
-        boltEntryOf(key.toString("latin1"), `${key}` === META_KEYS.index ? index : Buffer.from(value)),
+        boltEntryOf(
+          key.toString("latin1"),
+          `${key}` === KEYS_IN_META_BUCKET.index ? index : Buffer.from(value),
+        ),
       );
     const keys = alarmed.map((id) =>
       encodeMessage([
@@ -81,7 +84,7 @@ describe.each(["3.4.23", "3.7.4"])("a fence of etcd %s", async (version) => {
   ])("O5 is dropped if the log ends with: %s", async (log) => {
     await using etcd = await open(log);
     const { state } = convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}));
-    expect([etcd.isFenced, state.clusterInfo.alarms]).toEqual([true, []]);
+    expect([etcd.areWritesFenced, state.clusterInfo.alarms]).toEqual([true, []]);
   });
 
   test.each([

@@ -3,7 +3,7 @@ import { Tokens } from "../../src/auth/tokens.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { streamBboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import type { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { Random } from "../../src/base/random.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
@@ -19,7 +19,7 @@ import {
   PAGE_HEADER_BYTES,
 } from "../../src/etcd-files/bbolt/page.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
-import { BUCKETS, CLUSTER_KEYS, META_KEYS } from "../../src/etcd-files/schema.ts";
+import { BUCKETS, KEYS_IN_CLUSTER_BUCKET, KEYS_IN_META_BUCKET } from "../../src/etcd-files/schema.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { restoredInitialState } from "../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
@@ -186,7 +186,7 @@ describe("a database without a SHA-256", async () => {
     await fs.writeFile("/sound", sound);
     const file = await fs.openRead("/sound");
     const bolt = file && new BoltReader("/sound", file);
-    expect(bolt?.get(BUCKETS.cluster, CLUSTER_KEYS.version)?.value.toString()).toBe("3.7.0");
+    expect(bolt?.get(BUCKETS.cluster, KEYS_IN_CLUSTER_BUCKET.version)?.value.toString()).toBe("3.7.0");
     expect(sound.readUInt16LE(PAGE_HEADER_OFFSETS.flags)).toBe(META_PAGE_FLAG);
     const freelist = sound.readBigUInt64LE(PAGE_HEADER_BYTES + META_OFFSETS.freelist);
     const flags =
@@ -208,7 +208,7 @@ test.each([0, 0xffff])("a leaf that claims %d items is refused, not skipped", as
   bytes.writeUInt16LE(count, page + PAGE_HEADER_OFFSETS.count);
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/db", bytes);
-  const bolt = new BoltReader("/db", defined(await fs.openRead("/db"), "it was written"));
+  const bolt = new BoltReader("/db", requireDefined(await fs.openRead("/db"), "it was written"));
   expect(() => [...bolt.items("items")]).toThrow(`byte ${page}: this is not a page of a tree`);
 });
 
@@ -223,7 +223,7 @@ test.each([
   bytes.writeUInt32LE(0, root * PAGE_BYTES + PAGE_HEADER_BYTES + field);
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/db", bytes);
-  const file = defined(await fs.openRead("/db"), "it was written");
+  const file = requireDefined(await fs.openRead("/db"), "it was written");
   expect(() => new BoltReader("/db", file)).toThrow("this is not a bucket");
 });
 
@@ -258,7 +258,7 @@ describe("a database with other items", () => {
   /** Restores snapshot.db after changing the items of a bucket. */
   async function changed(bucket: string, change: (items: Items) => Items): Promise<KvState> {
     const fs = (await etcdDisk("3.7.4", "/snapshot.db")).mount();
-    const bolt = new BoltReader("", defined(await fs.openRead("/snapshot.db"), "it was recorded"));
+    const bolt = new BoltReader("", requireDefined(await fs.openRead("/snapshot.db"), "it was recorded"));
     const buckets = Object.values(BUCKETS).map((name) => {
       const items = Array.from(
         bolt.items(name),
@@ -294,7 +294,10 @@ describe("a database with other items", () => {
 
   test.each(["3.8.0", "4.0.0"])("is refused if etcd %s wrote it", async (version) => {
     const newer = (items: Items): Items =>
-      items.map(([key, value]) => [key, key === META_KEYS.storageVersion ? Buffer.from(version) : value]);
+      items.map(([key, value]) => [
+        key,
+        key === KEYS_IN_META_BUCKET.storageVersion ? Buffer.from(version) : value,
+      ]);
     await expect(changed(BUCKETS.meta, newer)).rejects.toThrow(`etcd "${version}" wrote it`);
   });
 

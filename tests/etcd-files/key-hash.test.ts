@@ -72,10 +72,10 @@ test("the hash of long runs is that of their entries one by one", () => {
     [5000, 30_000, 70_001, 600_000, 3].map((length) => put("a", "v".repeat(length))),
   );
   let expected = crc32c(Buffer.from("key"));
-  for (const entry of keyBucketEntries(machine.freezeStore(), new Uint32Array(0))) {
-    const bytes = Buffer.alloc(entry.keyBytes + entry.valueBytes);
+  for (const entry of keyBucketEntries(machine.openFrozenViewOfStore(), new Uint32Array(0))) {
+    const bytes = Buffer.alloc(entry.keyByteLength + entry.valueByteLength);
     entry.writeKey(bytes, 0);
-    entry.writeValue(bytes, entry.keyBytes);
+    entry.writeValue(bytes, entry.keyByteLength);
     expected = crc32c(bytes, expected);
   }
   expect(runAllSteps(computeEtcdHashKv(machine, machine.revision, new WorkBudget(1)))).toBe(expected);

@@ -14,7 +14,7 @@ import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { longTest } from "../long-test.ts";
 import { etcdDisk } from "./recorded.ts";
 
-const NO_MOVES = { setAsideDirectory: null, restoredFromDirectory: null };
+const NO_MOVES = { directoryOfSetAsideFiles: null, originOfRestoredFiles: null };
 
 function create(fs: FileSystem, clusterId: string): Promise<void> {
   return createServerStorage(fs, "/d", { clusterId, serverId: 0, members: [] });
@@ -37,7 +37,12 @@ test("files at cluster version 1 get no member/, which 08cada9 refuses, and are 
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
   await markPlaceholderDbNeeded(fs, "/d");
-  await new PlaceholderDb(fs, "/d", new KvStateMachine(), createLogger("server")).writeOnceIfAllowed();
+  await new PlaceholderDb(
+    fs,
+    "/d",
+    new KvStateMachine(),
+    createLogger("server"),
+  ).writeOnceIfClusterVersionAllows();
   expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["raftkv-id", "server_0", "server_0.json"]);
 });
@@ -75,7 +80,7 @@ test("files of etcd in the place of member/ are converted", async () => {
   await fs.rename("/d/member", "/old");
   await fs.rename("/restored/member", "/d/member");
   expect(await reconcileWithPlaceholderDb(fs, "/d", "x")).toMatchObject({
-    setAsideDirectory: "/d/raftkv-set-aside-a",
+    directoryOfSetAsideFiles: "/d/raftkv-set-aside-a",
   });
   expect(await needsConversion(fs, "/d")).toBe(true);
 });

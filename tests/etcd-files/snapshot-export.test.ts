@@ -5,9 +5,9 @@ import { RaftKvError } from "../../src/base/errors.ts";
 import { bytesTag, integerTag } from "../../src/base/protobuf/message-cursor.ts";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import type { Command, CommandContent } from "../../src/engine/kv/commands/command.ts";
-import { singleKey } from "../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../src/engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion } from "../../src/engine/kv/key-version.ts";
-import type { Limit } from "../../src/engine/kv/limits.ts";
+import type { UsageLimit } from "../../src/engine/kv/limits.ts";
 import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile, type Backup } from "../../src/backup/backup-file.ts";
@@ -18,7 +18,7 @@ import {
   type FileChunk,
 } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
-import { BUCKETS, CLUSTER_KEYS } from "../../src/etcd-files/schema.ts";
+import { BUCKETS, KEYS_IN_CLUSTER_BUCKET } from "../../src/etcd-files/schema.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import { findProtoField } from "../../src/etcd-files/items.ts";
@@ -49,7 +49,7 @@ function auth(...changes: readonly AuthChange[]): readonly Command[] {
 const USERS = auth(
   { kind: "addRole", role: "r" },
   { kind: "grantPermission", role: "r", range: { start: "a", end: null }, access: "read" },
-  { kind: "grantPermission", role: "r", range: singleKey("\xff"), access: "write" },
+  { kind: "grantPermission", role: "r", range: singleKeyRange("\xff"), access: "write" },
   { kind: "addUser", user: "root", passwordHash: ARGON2 },
   { kind: "addUser", user: "ann", passwordHash: null },
   { kind: "grantRole", user: "root", role: "root" },
@@ -89,14 +89,14 @@ const anyStep: fc.Arbitrary<Command | number | "bump"> = fc.oneof(
 
 function take(machine: KvStateMachine, step: Command | number | "bump"): void {
   const { store } = machine;
-  if (step === "bump") store.restoreRevisions(store.revision + 5e9, store.revision + 5e9);
+  if (step === "bump") store.setRevisionsAfterLoad(store.revision + 5e9, store.revision + 5e9);
   else if (typeof step !== "number") applyAll(machine, [step]);
   else if (store.revision - step > store.compactedRevision) store.compact(store.revision - step);
 }
 
 /** Calls `meanwhile` after each step. */
 function exported(machine: KvStateMachine, meanwhile: () => void = () => {}): Buffer {
-  const state = machine.freezeWithHistory();
+  const state = machine.openFrozenViewWithHistory();
   const chunks: FileChunk[] = [];
   for (const chunk of streamEtcdSnapshot(
     { ...HEADER, position: { index: machine.appliedIndex, term: 2 } },
@@ -260,7 +260,7 @@ test("the bucket of RaftKV counts after a bump by etcdutl, and not after etcd ha
     ["etcd", null],
   ];
   expect(
-    await foundWith({ cluster: () => [boltEntryOf(CLUSTER_KEYS.version, Buffer.from("3.7.0"))] }),
+    await foundWith({ cluster: () => [boltEntryOf(KEYS_IN_CLUSTER_BUCKET.version, Buffer.from("3.7.0"))] }),
   ).toEqual(stale);
   expect(await foundWith(await bucketsAfter(() => take(machine, "bump"), "key", "meta"))).toEqual(fresh);
   const write = command({
@@ -287,7 +287,7 @@ test("B8: a data directory that etcdutl has made from the file keeps passwords t
 });
 
 test("B8: a data directory that etcdutl has made from the file keeps the limits, at a cluster version that knows them", async () => {
-  const limit: Limit = { scope: "prefix", name: "a/", keys: 1, isDryRun: false };
+  const limit: UsageLimit = { scope: "prefix", name: "a/", keys: 1, isDryRun: false };
   const machine = new KvStateMachine();
   machine.setInitialClusterVersion(3);
   applyAll(machine, [command({ kind: "clusterInfo", change: { kind: "limit", limit } })]);
@@ -299,7 +299,7 @@ test("B8: a data directory that etcdutl has made from the file keeps the limits,
 });
 
 function seenIn(machine: Stamped): unknown {
-  return [FULL_KEY_RANGE, singleKey("old")].map((range) => machine.changes({ range }));
+  return [FULL_KEY_RANGE, singleKeyRange("old")].map((range) => machine.changes({ range }));
 }
 
 test("B8, H3: a snapshot keeps times and authors, also those of keys from before the compaction", async () => {

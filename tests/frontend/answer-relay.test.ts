@@ -7,12 +7,12 @@ import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { revisionOfRetriedRead } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
-import { routerKeyHandlers, Router } from "../../src/frontend/router.ts";
+import { createGetAndPutHandlers, Router } from "../../src/frontend/router.ts";
 import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage, LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
-import { streaming } from "../../src/net/grpc/server/streaming-method.ts";
+import { streamingMethod } from "../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { OK_REPLY } from "../../src/leader-proxy/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
@@ -48,7 +48,7 @@ beforeEach(async () => {
   frontend = new RpcServer();
   const router = new Router({ currentCluster: current, limits, requestTimeoutMs: 60_000 });
   frontend.addMethods(etcdRoutes(router, current, frontend.queue));
-  const { Get } = routerKeyHandlers(router);
+  const { Get } = createGetAndPutHandlers(router);
   frontend.addService("FrontEnd", { Get } as Handlers<"FrontEnd">);
   const port = await freePorts(1);
   await frontend.listen(["127.0.0.1"], port);
@@ -196,7 +196,7 @@ longTest("calls that are cancelled give their room back", async () => {
 
 longTest("I4: a large event for many unread watch streams stays at the server", async () => {
   const event = encodeMessage([[11, encodeMessage([[2, encodeMessage([[5, Buffer.alloc(2 * MIB)]])]])]]);
-  const serveWatch = streaming(async ({ call }) => sendInPieces(call, event));
+  const serveWatch = streamingMethod(async ({ call }) => sendInPieces(call, event));
   fakes.store(0).addMethods([[WATCH, serveWatch]]);
   const client = connect();
   const calls = Array.from({ length: 40 }, () => new SlowCall(client, WATCH, Buffer.alloc(0)));

@@ -2,7 +2,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { isServing } from "../../src/api/http/probes.ts";
+import { isServingAndHasLeader } from "../../src/api/http/probes.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { Router } from "../../src/frontend/router.ts";
@@ -10,12 +10,12 @@ import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
-import { streaming, type ServeStream } from "../../src/net/grpc/server/streaming-method.ts";
+import { streamingMethod, type ServerStreamHandler } from "../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { GUARANTEED_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { OldLeader } from "../../src/api/legacy/old-leader.ts";
+import { LegacyLeaderGrpcClient } from "../../src/api/legacy/old-leader.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, EtcdApi, failure, type Response } from "../conformance/any-etcd/etcd-api.ts";
@@ -63,8 +63,8 @@ function serve(id: number, path: string, answer: (call: ServerCall, request: Buf
   fakes.store(id).addMethods([[path, unary((request, call) => answer(call, request))]]);
 }
 
-function serveStream(id: number, path: string, run: ServeStream): void {
-  fakes.store(id).addMethods([[path, streaming(run)]]);
+function serveStream(id: number, path: string, run: ServerStreamHandler): void {
+  fakes.store(id).addMethods([[path, streamingMethod(run)]]);
 }
 
 function succeed(call: ServerCall): void {
@@ -177,7 +177,10 @@ test("a read gets its refusal also after a lost attempt", async () => {
 
 test("C7: a follower does not relay the 'leader changed' of an earlier release", async () => {
   serve(0, PUT, (call) => call.fail(etcdError("leader changed")));
-  const leader = new OldLeader(PLAIN_AUTHENTICATOR, current.connection?.client(0)?.address ?? "");
+  const leader = new LegacyLeaderGrpcClient(
+    PLAIN_AUTHENTICATOR,
+    current.connection?.clientForMember(0)?.address ?? "",
+  );
   const caller = { connection: null, header: () => null, remainingMs: null };
   const outcome = await leader.call(caller, [PUT, Buffer.alloc(0)], 7000);
   leader.close();
@@ -185,10 +188,10 @@ test("C7: a follower does not relay the 'leader changed' of an earlier release",
 });
 
 test("an idle frontend stays healthy when another server takes the leadership", async () => {
-  expect(await isServing(current)).toBe(true);
+  expect(await isServingAndHasLeader(current)).toBe(true);
   fakes.store(0).role = "follower";
   fakes.store(1).lead(2);
-  await waitFor("the frontend finds the next leader", () => isServing(current));
+  await waitFor("the frontend finds the next leader", () => isServingAndHasLeader(current));
 });
 
 longTest("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {

@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import { frontEndService, refusingServerManager } from "../../src/api/native/frontend-service.ts";
+import { frontEndService, createDisabledServerManager } from "../../src/api/native/frontend-service.ts";
 import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
-import { routerKeyHandlers, Router } from "../../src/frontend/router.ts";
+import { createGetAndPutHandlers, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";
 import { journalService } from "../../src/api/journal/journal-service.ts";
@@ -21,20 +21,20 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     const current = new CurrentCluster(PLAIN_AUTHENTICATOR);
     current.set(fakes.cluster);
     const service = frontEndService({
-      timeline: journalService(current, null).Timeline,
-      compareMembers: async () => ({}),
+      handleTimelineRpc: journalService(current, null).Timeline,
+      handleCompareMembersRpc: async () => ({}),
       currentCluster: current,
-      keyHandlers: routerKeyHandlers(
+      keyHandlers: createGetAndPutHandlers(
         new Router({ currentCluster: current, limits, requestTimeoutMs: PATIENT_MS }),
       ),
       membership: new MembershipProxy(current),
       serverManager: {
-        ...refusingServerManager("frontend"),
+        ...createDisabledServerManager("frontend"),
         stopRemovedServer: () => Promise.reject(new RaftKvError(code, "it does not end")),
       },
       version: "test",
       authorizeServerControl: async () => {},
-      rightsFromUserFiles: () => Promise.reject(new Error("unexpected call")),
+      rightsFromLocallySavedUsers: () => Promise.reject(new Error("unexpected call")),
     });
     const reply = await service.RemoveMember({ arg: 1 }, anonymousCall(PATIENT_MS));
     expect(reply).toEqual({

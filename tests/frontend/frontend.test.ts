@@ -51,7 +51,7 @@ async function start(initialServers: number | null, its: Config = config): Promi
     initialServerCount: initialServers,
     version: "test",
     command: FAKE_COMMAND,
-    timings: { startRaftTimeoutMs: PATIENT_MS },
+    timings: { startRaftRpcTimeoutMs: PATIENT_MS },
   });
   running.push(frontend);
   return frontend;

@@ -3,7 +3,7 @@ import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
-import type { FrontendReply } from "../../src/leader-proxy/frontend-reply.ts";
+import type { ReplyFromFrontend } from "../../src/leader-proxy/frontend-reply.ts";
 import { MembershipProxy } from "../../src/leader-proxy/membership.ts";
 import type { Member } from "../../src/engine/raft/entry.ts";
 import type { GenericResponse } from "../../src/net/wire/wire.ts";
@@ -69,7 +69,7 @@ class Scene implements AsyncDisposable {
   }
 }
 
-function codeOf({ wrongLeader, code }: FrontendReply) {
+function codeOf({ wrongLeader, code }: ReplyFromFrontend) {
   return [wrongLeader, code];
 }
 

@@ -1,6 +1,10 @@
 import { afterEach, expect } from "bun:test";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { KEY_VALUE, RANGE_REQUEST, RANGE_RESPONSE } from "../../src/engine/kv/txn/etcd-fields.ts";
+import {
+  KEY_VALUE_FIELDS,
+  RANGE_REQUEST_FIELDS,
+  RANGE_RESPONSE_FIELDS,
+} from "../../src/engine/kv/txn/etcd-fields.ts";
 import { pagedRangeMethod } from "../../src/frontend/paged-range.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
@@ -13,13 +17,13 @@ longTest("streams that wait for room on one connection get all their pages", asy
   const path = "/test.Service/Pages";
   const page = encodeMessage([
     [
-      RANGE_RESPONSE.kvs,
+      RANGE_RESPONSE_FIELDS.kvs,
       encodeMessage([
-        [KEY_VALUE.key, "k"],
-        [KEY_VALUE.value, "v".repeat(500_000)],
+        [KEY_VALUE_FIELDS.key, "k"],
+        [KEY_VALUE_FIELDS.value, "v".repeat(500_000)],
       ]),
     ],
-    [RANGE_RESPONSE.more, 1],
+    [RANGE_RESPONSE_FIELDS.more, 1],
   ]);
   const { port } = await startServer(
     { [path]: pagedRangeMethod(async () => page) },
@@ -27,8 +31,8 @@ longTest("streams that wait for room on one connection get all their pages", asy
   );
   const client = newClient(port);
   const request = encodeMessage([
-    [RANGE_REQUEST.key, "a"],
-    [RANGE_REQUEST.limit, 5],
+    [RANGE_REQUEST_FIELDS.key, "a"],
+    [RANGE_REQUEST_FIELDS.limit, 5],
   ]);
   const counts = Array.from({ length: 20 }, async () => {
     const stream = new ClientStream(client, path, { timeoutMs: Infinity });

@@ -3,8 +3,8 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { PLAIN_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
-import { startRoutingFrontend, type Frontend } from "../../src/frontend/frontend.ts";
-import type { Seed } from "../../src/frontend/seed-search.ts";
+import { startFrontendWithoutSupervisor, type Frontend } from "../../src/frontend/frontend.ts";
+import type { SeedServer } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { longTest } from "../long-test.ts";
@@ -48,8 +48,8 @@ afterEach(async () => {
   await fakes[Symbol.asyncDispose]();
 });
 
-async function point(...seeds: readonly Seed[]): Promise<void> {
-  frontend = await startRoutingFrontend({
+async function point(...seeds: readonly SeedServer[]): Promise<void> {
+  frontend = await startFrontendWithoutSupervisor({
     config,
     tls: null,
     authenticator: PLAIN_AUTHENTICATOR,

@@ -56,7 +56,7 @@ function namesIn(response: Buffer): readonly string[] {
 
 /** Shows the requests with which another server continues. */
 function resumed(watches: RelayedWatches): readonly string[] {
-  return watches.requestsForResume().map((request) => {
+  return watches.prepareRequestsForResume().map((request) => {
     const content = decodeWatchRequest(request);
     if (content?.kind === "create") return `${content.watchId} from ${content.startRevision}`;
     return content?.kind === "cancel" ? `cancel ${content.watchId}` : `${content?.kind}`;
@@ -67,16 +67,16 @@ test("a watch that the next server refuses ends for the client", () => {
   const watches = new RelayedWatches();
   for (const id of [0, 7]) {
     watches.trackClientRequest(creation({ id }));
-    watches.filterServerResponse(notice(9, { watchId: id, created: true }));
+    watches.trackAndFilterResponse(notice(9, { watchId: id, created: true }));
   }
-  watches.requestsForResume();
+  watches.prepareRequestsForResume();
   const why = { created: true, canceled: true, cancelReason: "permission denied" };
-  const responses = [0, 7].map(() => watches.filterServerResponse(notice(9, { watchId: -1, ...why })));
+  const responses = [0, 7].map(() => watches.trackAndFilterResponse(notice(9, { watchId: -1, ...why })));
   expect(responses.map((response) => response && decodedNotice(response))).toEqual([
     { id: 0, created: 0, canceled: 1, reason: "permission denied" },
     { id: 7, created: 0, canceled: 1, reason: "permission denied" },
   ]);
-  expect(watches.requestsForResume()).toEqual([]);
+  expect(watches.prepareRequestsForResume()).toEqual([]);
 });
 
 /** Returns fields of a WatchResponse as clients see them: the last value counts. */
@@ -99,27 +99,27 @@ test("watches keep their ids and continue after what the client has", () => {
     watches.trackClientRequest(creation(fields));
   for (const watchId of [0, 7, 1]) {
     const created = notice(9, { watchId, created: true });
-    expect(watches.filterServerResponse(created)).toBe(created);
+    expect(watches.trackAndFilterResponse(created)).toBe(created);
   }
   // The events before revision 9 are still to come for watch 7.
   expect(resumed(watches)).toEqual(["0 from 10", "7 from 4", "1 from 20", "0 from 0"]);
 
   for (const watchId of [0, 7, 1])
-    expect(watches.filterServerResponse(notice(9, { watchId, created: true }))).toBeNull();
+    expect(watches.trackAndFilterResponse(notice(9, { watchId, created: true }))).toBeNull();
   const last = notice(9, { watchId: 2, created: true });
-  expect(watches.filterServerResponse(last)).toBe(last);
-  watches.filterServerResponse(events(9, 7, ["5.0", "6.0"]));
-  watches.filterServerResponse(events(12, 0, ["12.0"]));
+  expect(watches.trackAndFilterResponse(last)).toBe(last);
+  watches.trackAndFilterResponse(events(9, 7, ["5.0", "6.0"]));
+  watches.trackAndFilterResponse(events(12, 0, ["12.0"]));
   expect(resumed(watches)).toEqual(["0 from 13", "7 from 7", "1 from 20", "2 from 10"]);
 });
 
 test("a refused watch is forgotten, and so is one that has ended", () => {
   const watches = new RelayedWatches();
   for (let n = 0; n < 3; n += 1) watches.trackClientRequest(creation());
-  watches.filterServerResponse(notice(5, { watchId: -1, created: true, canceled: true }));
-  watches.filterServerResponse(notice(5, { watchId: 0, created: true }));
-  watches.filterServerResponse(notice(5, { watchId: 1, created: true }));
-  watches.filterServerResponse(notice(5, { watchId: 0, canceled: true, compactRevision: 9 }));
+  watches.trackAndFilterResponse(notice(5, { watchId: -1, created: true, canceled: true }));
+  watches.trackAndFilterResponse(notice(5, { watchId: 0, created: true }));
+  watches.trackAndFilterResponse(notice(5, { watchId: 1, created: true }));
+  watches.trackAndFilterResponse(notice(5, { watchId: 0, canceled: true, compactRevision: 9 }));
   expect(resumed(watches)).toEqual(["1 from 6"]);
 });
 
@@ -136,28 +136,28 @@ test("what the client has asked of a lost server is asked again", () => {
   watches.trackClientRequest(cancellation(7));
   watches.trackClientRequest(PROGRESS);
   expect(resumed(watches)).toEqual(["7 from 0", "cancel 7", "progress"]);
-  watches.filterServerResponse(notice(5, { watchId: 7, created: true }));
+  watches.trackAndFilterResponse(notice(5, { watchId: 7, created: true }));
   expect(resumed(watches)).toEqual(["7 from 6", "cancel 7", "progress"]);
-  watches.filterServerResponse(notice(5, { watchId: 7, created: true }));
-  watches.filterServerResponse(notice(5, { watchId: 7, canceled: true }));
+  watches.trackAndFilterResponse(notice(5, { watchId: 7, created: true }));
+  watches.trackAndFilterResponse(notice(5, { watchId: 7, canceled: true }));
   expect(resumed(watches)).toEqual(["progress"]);
 });
 
 test("the client gets the progress that it asks for, and each progress moves its watches", () => {
   const watches = new RelayedWatches();
   watches.trackClientRequest(creation());
-  watches.filterServerResponse(notice(5, { watchId: 0, created: true }));
-  expect(watches.filterServerResponse(notice(50, { watchId: -1 }))).toBeNull();
+  watches.trackAndFilterResponse(notice(5, { watchId: 0, created: true }));
+  expect(watches.trackAndFilterResponse(notice(50, { watchId: -1 }))).toBeNull();
   expect(resumed(watches)).toEqual(["0 from 51"]);
-  watches.filterServerResponse(notice(50, { watchId: 0, created: true }));
+  watches.trackAndFilterResponse(notice(50, { watchId: 0, created: true }));
   watches.trackClientRequest(PROGRESS);
   const answer = notice(60, { watchId: -1 });
-  expect([watches.filterServerResponse(answer), watches.filterServerResponse(answer)]).toEqual([
+  expect([watches.trackAndFilterResponse(answer), watches.trackAndFilterResponse(answer)]).toEqual([
     answer,
     null,
   ]);
   const periodic = notice(70, { watchId: 0 });
-  expect(watches.filterServerResponse(periodic)).toBe(periodic);
+  expect(watches.trackAndFilterResponse(periodic)).toBe(periodic);
   expect(resumed(watches)).toEqual(["0 from 71"]);
 });
 
@@ -195,9 +195,9 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
     /** Events of a response whose last part has not arrived. */
     const parts: string[] = [];
     for (const { responses, sizes } of [...before, { responses: Infinity, sizes: [3] }]) {
-      const content = decodeWatchRequest(watches.requestsForResume()[0] ?? PROGRESS);
+      const content = decodeWatchRequest(watches.prepareRequestsForResume()[0] ?? PROGRESS);
       const start = content?.kind === "create" ? content.startRevision : Infinity;
-      watches.filterServerResponse(notice(99, { watchId: 0, created: true }));
+      watches.trackAndFilterResponse(notice(99, { watchId: 0, created: true }));
       const rest = all.filter((name) => revisionOf(name) >= start);
       for (let n = 0; n < responses && rest.length > 0; n += 1) {
         const size = sizes[n % sizes.length] ?? 1;
@@ -205,7 +205,7 @@ longTest("W1: a client gets each event once and in order, wherever its servers a
         // A part may end with a revision, too.
         const isPart = mayBeSplit && size < rest.length && (size < whole || n % 2 === 0);
         const names = rest.splice(0, isPart ? size : whole);
-        const passed = watches.filterServerResponse(events(99, 0, names, isPart));
+        const passed = watches.trackAndFilterResponse(events(99, 0, names, isPart));
         if (passed !== null) parts.push(...namesIn(passed));
         if (passed !== null && !isPart) received.push(...parts.splice(0));
       }
@@ -219,7 +219,7 @@ test("a watch whose request begins with an unknown field is continued like any o
   const [unusual, usual] = [encodeMessage([[9, 100]]), Buffer.alloc(0)].map((start) => {
     const watches = new RelayedWatches();
     watches.trackClientRequest(Buffer.concat([start, creation()]));
-    watches.filterServerResponse(notice(5, { watchId: 0, created: true }));
+    watches.trackAndFilterResponse(notice(5, { watchId: 0, created: true }));
     return resumed(watches);
   });
   expect(unusual).toEqual(usual);
@@ -230,7 +230,7 @@ test("I5: watches continue under their own ids, also if a double cannot tell the
   const watches = new RelayedWatches();
   for (const id of ids) {
     watches.trackClientRequest(creation({ id }));
-    watches.filterServerResponse(notice(5, { watchId: id, created: true }));
+    watches.trackAndFilterResponse(notice(5, { watchId: id, created: true }));
   }
   expect(resumed(watches)).toEqual(ids.map((id) => `${id} from 6`));
 });

@@ -4,7 +4,7 @@ import { serverSideTimeoutMs } from "../../src/base/deadline.ts";
 import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { MAX_IN_FLIGHT_CALLS, Router } from "../../src/frontend/router.ts";
-import type { FrontendReply } from "../../src/leader-proxy/frontend-reply.ts";
+import type { ReplyFromFrontend } from "../../src/leader-proxy/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -25,11 +25,11 @@ class Routing {
     this.current.set(cluster);
   }
 
-  put(put: KeyValue, callerMs: number | null): Promise<FrontendReply> {
+  put(put: KeyValue, callerMs: number | null): Promise<ReplyFromFrontend> {
     return this.#router.put(put, callerMs);
   }
 
-  get(get: GetKey, callerMs: number | null): Promise<FrontendReply> {
+  get(get: GetKey, callerMs: number | null): Promise<ReplyFromFrontend> {
     return this.#router.get(get, callerMs);
   }
 }
@@ -61,7 +61,7 @@ function getOf(fields: Partial<GetKey> = {}): GetKey {
 }
 
 /** Returns what a client that knows only the contract sees in a reply, and its code. */
-function meaning({ wrongLeader, error, code }: FrontendReply) {
+function meaning({ wrongLeader, error, code }: ReplyFromFrontend) {
   return { wrongLeader, isError: (error ?? "") !== "", code };
 }
 
@@ -266,7 +266,7 @@ describe("when the cluster's members change", () => {
     await waitFor("the attempt", () => leader.puts.length === 2);
     leader.configure(members.slice(1), 2);
     await router.current.refresh();
-    expect(router.current.connection?.client(0)).toBeNull();
+    expect(router.current.connection?.clientForMember(0)).toBeNull();
     const later = router.put(putOf(), PATIENT_MS);
     answer.resolve({ success: true });
     expect(meaning(await slow)).toEqual(SERVED);

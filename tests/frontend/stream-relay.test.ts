@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { LeaderStreamRelay } from "../../src/frontend/leader-streams.ts";
-import { RelayedRenewals } from "../../src/frontend/relayed-renewals.ts";
+import { RelayedLeaseKeepAlives } from "../../src/frontend/relayed-renewals.ts";
 import { relayStream } from "../../src/frontend/stream-relay.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -26,7 +26,7 @@ test("I4: the frontend keeps no further requests of a client that does not read 
     replenishWindow() {},
     end() {},
   };
-  const renewals = new RelayedRenewals();
+  const renewals = new RelayedLeaseKeepAlives();
   const handler = relayStream(
     leaders as unknown as LeaderStreamRelay,
     "/",
@@ -34,9 +34,9 @@ test("I4: the frontend keeps no further requests of a client that does not read 
   )(call as unknown as ServerCall);
   for (let n = 0; n < 3; n += 1) handler.onMessage(Buffer.alloc(0));
   await new Promise((resolve) => setImmediate(resolve));
-  expect(renewals.requestsForResume()).toHaveLength(0);
+  expect(renewals.prepareRequestsForResume()).toHaveLength(0);
   call.isDrained = true;
   handler.onDrained();
-  await waitFor("the requests are passed on", () => renewals.requestsForResume().length === 3);
+  await waitFor("the requests are passed on", () => renewals.prepareRequestsForResume().length === 3);
   end.resolve({ done: true });
 });

@@ -1,9 +1,9 @@
 /** The launcher of clusters: it starts real processes, waits for them, calls them, and ends them. */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
-import { defined } from "../../src/base/assert.ts";
-import { decodeText, encodeText } from "../../src/base/text.ts";
-import { PLAIN_DIALER, type Dialer } from "../../src/net/dialer.ts";
+import { requireDefined } from "../../src/base/assert.ts";
+import { decodeWtf8, encodeWtf8 } from "../../src/base/text.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER, type Dialer } from "../../src/net/dialer.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { GenericResponse, ServerStatus, WireReply } from "../../src/net/wire/wire.ts";
 import { certificateIn, dialerWith } from "./issued-certificates.ts";
@@ -146,7 +146,7 @@ export class Deployment extends Layout implements AsyncDisposable {
 
   /** Returns the latest process of a member or of a name. It does not know the members that a frontend has started. */
   process(name: number | string): LoggedProcess {
-    return defined(this.#processes.get(name), `process ${name} was started`);
+    return requireDefined(this.#processes.get(name), `process ${name} was started`);
   }
 
   isRunning(name: number | string): boolean {
@@ -209,26 +209,26 @@ export class Deployment extends Layout implements AsyncDisposable {
 
   /** Writes through the frontend, and throws if the reply has an error. */
   async put(key: string, value: string, timeoutMs = CALL_TIMEOUT_MS): Promise<void> {
-    const request = { key: encodeText(key), value: encodeText(value) };
+    const request = { key: encodeWtf8(key), value: encodeWtf8(value) };
     const reply = await this.frontend.call("Put", request, timeoutMs);
     if (reply.error !== "") throw new Error(`Put: ${reply.error}`);
   }
 
   /** Reads through the frontend. Returns null for a missing key, and throws if the reply has an error. */
   async get(key: string, timeoutMs = CALL_TIMEOUT_MS): Promise<string | null> {
-    const reply = await this.frontend.call("Get", { key: encodeText(key) }, timeoutMs);
+    const reply = await this.frontend.call("Get", { key: encodeWtf8(key) }, timeoutMs);
     if (reply.error !== "") throw new Error(`Get: ${reply.error}`);
-    return reply.found ? decodeText(reply.value) : null;
+    return reply.found ? decodeWtf8(reply.value) : null;
   }
 
   putOn(id: number, key: string, value: string): Promise<GenericResponse> {
-    return this.server(id).call("Put", { key: encodeText(key), value: encodeText(value) }, CALL_TIMEOUT_MS);
+    return this.server(id).call("Put", { key: encodeWtf8(key), value: encodeWtf8(value) }, CALL_TIMEOUT_MS);
   }
 
   /** Returns the value that server `id` has applied, or null for a missing key. */
   async getOn(id: number, key: string): Promise<string | null> {
-    const reply = await this.server(id).call("Get", { arg: encodeText(key) }, CALL_TIMEOUT_MS);
-    return reply.found ? decodeText(reply.value) : null;
+    const reply = await this.server(id).call("Get", { arg: encodeWtf8(key) }, CALL_TIMEOUT_MS);
+    return reply.found ? decodeWtf8(reply.value) : null;
   }
 
   status(n: number, timeoutMs: number = PROBE_TIMEOUT_MS): Promise<ServerStatus> {
@@ -261,6 +261,6 @@ export class Deployment extends Layout implements AsyncDisposable {
   }
 
   #dialer(): Dialer {
-    return this.options.tls ? dialerWith(join(this.directory, "root")) : PLAIN_DIALER;
+    return this.options.tls ? dialerWith(join(this.directory, "root")) : ANONYMOUS_PLAINTEXT_DIALER;
   }
 }

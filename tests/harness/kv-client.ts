@@ -6,7 +6,7 @@ import { RaftKvError } from "../../src/base/errors.ts";
 import type { Random } from "../../src/base/random.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { decodeText, encodeText } from "../../src/base/text.ts";
+import { decodeWtf8, encodeWtf8 } from "../../src/base/text.ts";
 import type { WireCode } from "../../src/net/wire/wire.ts";
 
 const DEADLINE_MS = 2000;
@@ -37,14 +37,14 @@ export function frontendClient(address: string): KvClient {
   const frontend = new RpcClient("FrontEnd", address);
   return {
     put: (ids, key, value) => {
-      const request = { key: encodeText(key), value: encodeText(value), ...ids };
+      const request = { key: encodeWtf8(key), value: encodeWtf8(value), ...ids };
       return retry(DEADLINE_MS, async (timeoutMs) => {
         const reply = await frontend.call("Put", request, timeoutMs);
         return endOf(reply.error === "" ? "OK" : reply.code);
       });
     },
     get: async (key) => {
-      const reply = await replyOrNull(frontend.call("Get", { key: encodeText(key) }, DEADLINE_MS));
+      const reply = await replyOrNull(frontend.call("Get", { key: encodeWtf8(key) }, DEADLINE_MS));
       return reply === null || reply.error !== "" ? null : readEnd(reply);
     },
     close: () => frontend.close(),
@@ -62,7 +62,7 @@ export function serversClient(
   let leader = anyServer();
   return {
     put: (requestIds, key, value) => {
-      const request = { key: encodeText(key), value: encodeText(value), ...requestIds };
+      const request = { key: encodeWtf8(key), value: encodeWtf8(value), ...requestIds };
       return retry(ATTEMPT_MS, async (timeoutMs) => {
         const called = leader;
         leader = anyServer(); // In case the server does not respond or does not know the leader.
@@ -74,7 +74,7 @@ export function serversClient(
       });
     },
     get: async (key) => {
-      const request = { arg: encodeText(key), consistency: "LINEARIZABLE" } as const;
+      const request = { arg: encodeWtf8(key), consistency: "LINEARIZABLE" } as const;
       const reply = await replyOrNull(servers[anyServer()]?.call("Get", request, ATTEMPT_MS));
       return reply === null || reply.code !== "OK" ? null : readEnd(reply);
     },
@@ -119,5 +119,5 @@ async function replyOrNull<T>(call: Promise<T> | undefined): Promise<T | null> {
 }
 
 export function readEnd({ found, value }: { found: boolean; value: Buffer }): GetEnd {
-  return { value: found ? decodeText(value) : null };
+  return { value: found ? decodeWtf8(value) : null };
 }

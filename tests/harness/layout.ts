@@ -11,7 +11,7 @@ import { chmodSync, existsSync, mkdirSync, symlinkSync } from "node:fs";
 import { mkdtemp, realpath } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { createCa } from "../../src/cli/shared/certificates.ts";
 import { freePorts } from "./free-ports.ts";
 import { SERVER_HOSTS, writeCertificate } from "./issued-certificates.ts";
@@ -93,7 +93,7 @@ export class Layout {
   // Addresses
 
   get network(): NetworkNamespaces {
-    return defined(this.#network ?? undefined, "the deployment has namespaces");
+    return requireDefined(this.#network ?? undefined, "the deployment has namespaces");
   }
 
   get frontendAddress(): string {

@@ -1,6 +1,6 @@
 /** Calls of the original API to members that have no frontend. */
 import { RaftKvError } from "../../src/base/errors.ts";
-import { decodeText, encodeText } from "../../src/base/text.ts";
+import { decodeWtf8, encodeWtf8 } from "../../src/base/text.ts";
 import type { WireConsistency } from "../../src/net/wire/wire.ts";
 import type { Deployment } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
@@ -14,7 +14,7 @@ export async function putAtLeader(
   key: string,
   value: string,
 ): Promise<number> {
-  const request = { key: encodeText(key), value: encodeText(value) };
+  const request = { key: encodeWtf8(key), value: encodeWtf8(value) };
   const { leader } = await waitFor(`one of servers ${ids.join(", ")} accepts a write`, async () => {
     for (const id of ids) {
       const reply = await cluster
@@ -43,7 +43,7 @@ export async function getOnce(
   key: string,
   consistency: WireConsistency,
 ): Promise<string> {
-  const reply = await cluster.server(id).call("Get", { arg: encodeText(key), consistency }, TIMEOUT_MS);
+  const reply = await cluster.server(id).call("Get", { arg: encodeWtf8(key), consistency }, TIMEOUT_MS);
   if (reply.code !== "OK") throw new RaftKvError("unavailable", reply.error);
-  return decodeText(reply.value) ?? "";
+  return decodeWtf8(reply.value) ?? "";
 }

@@ -1,4 +1,4 @@
-import { decodeText, encodeText } from "../../src/base/text.ts";
+import { decodeWtf8, encodeWtf8 } from "../../src/base/text.ts";
 import type { Deployment } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 
@@ -58,9 +58,9 @@ export class SteadyLoad {
         return null;
       });
       await this.#call(`get ${value}`, key, async () => {
-        const reply = await this.#deployment.frontend.call("Get", { key: encodeText(key) }, TIMEOUT_MS);
+        const reply = await this.#deployment.frontend.call("Get", { key: encodeWtf8(key) }, TIMEOUT_MS);
         if (reply.error !== "") return reply.error;
-        const read = decodeText(reply.value);
+        const read = decodeWtf8(reply.value);
         return read === value ? null : `read ${read} after ${value} was acknowledged`;
       });
       await Bun.sleep(PAUSE_MS);

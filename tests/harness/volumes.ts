@@ -5,7 +5,7 @@
 import { existsSync, readdirSync, readFileSync, renameSync } from "node:fs";
 import { join } from "node:path";
 import { $ } from "bun";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { CAN_MOUNT } from "./small-disk.ts";
 
 const NOBODY = 65_534;
@@ -65,7 +65,7 @@ export class Volumes implements AsyncDisposable {
   }
 
   on(point: string): string {
-    return defined(this.#mounted.get(point)?.at(-1), `a volume is on ${point}`);
+    return requireDefined(this.#mounted.get(point)?.at(-1), `a volume is on ${point}`);
   }
 
   async mount(point: string, volume: string): Promise<void> {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { connectionFlagsForAdvice } from "../../src/cli/shared/connection/call-flags.ts";
-import { clusterNotes, clusterProblems } from "../../src/health/problems.ts";
+import { informationalClusterNotices, clusterProblems } from "../../src/health/problems.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members, vitals } from "./fake-members.ts";
 
@@ -39,7 +39,7 @@ test.each([
   [3, 3_600_000, 0, 1],
 ])("%d crashes and %d ms of uptime are %d problems and %d notes", (crashes, uptimeMs, problems, notes) => {
   const all = members({ ...vitals({ crashes }), uptimeMs });
-  expect([clusterProblems(all).length, clusterNotes(all).length]).toEqual([problems, notes]);
+  expect([clusterProblems(all).length, informationalClusterNotices(all).length]).toEqual([problems, notes]);
 });
 
 test("advised commands have the connection flags of their program, and no password", () => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { mergeArchiveStatuses, archiveSummaryLine, archiveWarnings } from "../../src/health/archives.ts";
-import { clusterNotes, clusterProblems } from "../../src/health/problems.ts";
+import { informationalClusterNotices, clusterProblems } from "../../src/health/problems.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import { members } from "./fake-members.ts";
 
@@ -49,7 +49,9 @@ test.each([
 ])("K2: a gap is a note, and only a present fault fails `check`: %j", (parts, text, latest, kinds) => {
   const all = members({ archives: [{ ...GAPPED, ...parts }] });
   expect(mergeArchiveStatuses(all).map(archiveSummaryLine)).toEqual([`${text} (a, no proof is known)`]);
-  expect(clusterNotes(all)).toEqual([`The archive a has a gap: G. Its latest state ${latest}.`]);
+  expect(informationalClusterNotices(all)).toEqual([
+    `The archive a has a gap: G. Its latest state ${latest}.`,
+  ]);
   expect(clusterProblems(all).map(({ kind }): string => kind)).toEqual(kinds);
 });
 

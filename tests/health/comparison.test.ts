@@ -2,34 +2,36 @@ import { expect, test } from "bun:test";
 import { createDutyCycleLimiter } from "../../src/api/native/member-comparison.ts";
 import { pause } from "../../src/base/clock.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { compareMembers, type ComparisonRpcs } from "../../src/health/comparison.ts";
+import { compareDataAcrossMembers, type DataComparisonRpcs } from "../../src/health/comparison.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
 
-async function statesWith(calls: Partial<ComparisonRpcs>): Promise<string> {
+async function statesWith(calls: Partial<DataComparisonRpcs>): Promise<string> {
   const clock = new VirtualClock();
-  const equal: ComparisonRpcs = {
+  const equal: DataComparisonRpcs = {
     readLinearizableRevision: async () => 5,
-    hashKeysAt: async (_, hash) => ({ hash, baseRevisionOrIndex: 0 }),
+    hashKeysAt: async (_, hash) => ({ hash, compactedRevisionOrLogIndex: 0 }),
   };
-  const verdicts = compareMembers([0, 1, 2], { ...equal, ...calls }, clock);
+  const verdicts = compareDataAcrossMembers([0, 1, 2], { ...equal, ...calls }, clock);
   while (Bun.peek.status(verdicts) === "pending") await clock.advance(100);
   return (await verdicts).map(({ state }) => state).join(" ");
 }
 
 test("D6: writes and a compaction during the comparison raise no alarm", async () => {
   let [revision, hashes] = [0, 0];
-  const hash: ComparisonRpcs["hashKeysAt"] = async (_, at) =>
-    hashes++ === 0 ? { hash: 0, baseRevisionOrIndex: 1 } : { hash: at, baseRevisionOrIndex: 2 };
+  const hash: DataComparisonRpcs["hashKeysAt"] = async (_, at) =>
+    hashes++ === 0
+      ? { hash: 0, compactedRevisionOrLogIndex: 1 }
+      : { hash: at, compactedRevisionOrLogIndex: 2 };
   expect(await statesWith({ readLinearizableRevision: async () => ++revision, hashKeysAt: hash })).toBe(
     "equal equal equal",
   );
 });
 
 test("D6: another hash and a stale read differ", async () => {
-  expect(await statesWith({ hashKeysAt: async (id) => ({ hash: id % 2, baseRevisionOrIndex: 0 }) })).toBe(
-    "equal differs equal",
-  );
-  expect(await statesWith({ hashKeysAt: async (hash) => ({ hash, baseRevisionOrIndex: 0 }) })).toBe(
+  expect(
+    await statesWith({ hashKeysAt: async (id) => ({ hash: id % 2, compactedRevisionOrLogIndex: 0 }) }),
+  ).toBe("equal differs equal");
+  expect(await statesWith({ hashKeysAt: async (hash) => ({ hash, compactedRevisionOrLogIndex: 0 }) })).toBe(
     "differs differs differs",
   );
   expect(await statesWith({ readLinearizableRevision: async (id) => (id === 2 ? 4 : 5) })).toBe(
@@ -42,9 +44,9 @@ test("D6: a failed read and hashes that cannot be compared are unknown", async (
   expect(
     await statesWith({ readLinearizableRevision: async (id) => (id === 0 ? Promise.reject(error) : 5) }),
   ).toBe("unknown equal equal");
-  expect(await statesWith({ hashKeysAt: async (basis) => ({ hash: 1, baseRevisionOrIndex: basis }) })).toBe(
-    "unknown unknown unknown",
-  );
+  expect(
+    await statesWith({ hashKeysAt: async (basis) => ({ hash: 1, compactedRevisionOrLogIndex: basis }) }),
+  ).toBe("unknown unknown unknown");
 });
 
 test.each([
@@ -55,9 +57,9 @@ test.each([
 ])(
   "D6: the rest of the state is compared while %d entries pass during a call",
   async (passing, wrong, states) => {
-    const hash: ComparisonRpcs["hashKeysAt"] = async (id, index) => {
+    const hash: DataComparisonRpcs["hashKeysAt"] = async (id, index) => {
       const basis = Math.max(index, 7 + id * passing);
-      return { baseRevisionOrIndex: basis, hash: id === wrong ? 0 : basis };
+      return { compactedRevisionOrLogIndex: basis, hash: id === wrong ? 0 : basis };
     };
     expect(await statesWith({ rest: { appliedIndex: async () => 7, hashAt: hash } })).toBe(states);
   },

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { unreachableMemberText, lostQuorumAdvice } from "../../src/health/advice.ts";
 import { NO_CONNECTION_FLAGS } from "../../src/health/command-text.ts";
 import { peerConnectionWarnings } from "../../src/health/connections.ts";
@@ -13,8 +13,8 @@ const failureOf = (cause: string) => ({ id: 2, cause, detail: "DETAIL" });
 function textFor(parts: Partial<MemberStatus>, others: Partial<ServerStatus> = {}): string {
   const all = members(others, others, null);
   return unreachableMemberText(
-    { members: all, flags: NO_CONNECTION_FLAGS },
-    { ...defined(all[2], "server 2"), ...parts },
+    { members: all, connectionFlags: NO_CONNECTION_FLAGS },
+    { ...requireDefined(all[2], "server 2"), ...parts },
   );
 }
 
@@ -54,9 +54,11 @@ test.each([
   ["refused", false],
 ])("N3: without a majority because of %s, connections come before the force: %p", (cause, isFirst) => {
   const all = members({}, null, null);
-  const failing = all.with(2, { ...defined(all[2], "server 2"), failure: failureOf(cause) });
+  const failing = all.with(2, { ...requireDefined(all[2], "server 2"), failure: failureOf(cause) });
   expect(
-    lostQuorumAdvice({ members: failing, flags: NO_CONNECTION_FLAGS }).startsWith("Repair the connections"),
+    lostQuorumAdvice({ members: failing, connectionFlags: NO_CONNECTION_FLAGS }).startsWith(
+      "Repair the connections",
+    ),
   ).toBe(isFirst);
 });
 

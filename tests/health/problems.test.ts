@@ -1,6 +1,11 @@
 import { expect, test } from "bun:test";
 import { probeHandlersByPath } from "../../src/api/http/probes.ts";
-import { clusterNotes, clusterProblems, isNotServing, serverProblems } from "../../src/health/problems.ts";
+import {
+  informationalClusterNotices,
+  clusterProblems,
+  isNotServing,
+  serverProblems,
+} from "../../src/health/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { members, vitals } from "./fake-members.ts";
@@ -65,8 +70,8 @@ test.each<[string, readonly MemberStatus[]]>([
 test("a rate that delays calls at any member is a note, and no problem", () => {
   const delaying = members(vitals({}), vitals({ hasDelayingRate: true }), {});
   expect(clusterProblems(delaying)).toEqual([]);
-  expect(clusterNotes(delaying)).toEqual([expect.stringContaining("raftkv limit list")]);
-  expect(clusterNotes(members(vitals({}), {}, null))).toEqual([]);
+  expect(informationalClusterNotices(delaying)).toEqual([expect.stringContaining("raftkv limit list")]);
+  expect(informationalClusterNotices(members(vitals({}), {}, null))).toEqual([]);
 });
 
 const PROBES = ["/health", "/health?serializable=true", "/health?exclude=NOSPACE", "/readyz", "/livez"];

@@ -3,7 +3,11 @@ import { deadlineIn } from "../../src/base/deadline.ts";
 import { ATTEMPT_OUTCOME_UNKNOWN, type AttemptOutcome } from "../../src/leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../../src/leader-proxy/cluster-connection.ts";
 import { failedReply } from "../../src/leader-proxy/frontend-reply.ts";
-import { callLeader, unservedReply, type SendAttempt } from "../../src/leader-proxy/leader-call.ts";
+import {
+  callLeader,
+  errorReplyForUnservedCall,
+  type SendToServerFunction,
+} from "../../src/leader-proxy/leader-call.ts";
 
 test.each<[AttemptOutcome, AttemptOutcome]>([
   [
@@ -24,10 +28,10 @@ test.each<[AttemptOutcome, AttemptOutcome]>([
     const outcomes = [first, second];
     const cluster = {
       waitForLeader: async () => (outcomes.length > 0 ? { id: 0 } : null),
-      client: () => ({}),
+      clientForMember: () => ({}),
       forgetLeader() {},
     } as unknown as ClusterConnection;
-    const send: SendAttempt = (_client, _timeoutMs, done) =>
+    const send: SendToServerFunction = (_client, _timeoutMs, done) =>
       done(outcomes.shift() ?? ATTEMPT_OUTCOME_UNKNOWN);
     const budget = { timeoutMs: 60_000, deadline: deadlineIn(60_000) };
     const result = await callLeader(
@@ -35,7 +39,7 @@ test.each<[AttemptOutcome, AttemptOutcome]>([
       { send, outcomeIfAbandoned: ATTEMPT_OUTCOME_UNKNOWN, isSafeToRetry: true },
       budget,
     );
-    expect(result.kind === "unserved" && unservedReply(result).error).toMatch(
+    expect(result.kind === "unserved" && errorReplyForUnservedCall(result).error).toMatch(
       /^outcome unknown: .* reported: busy; the call may still take effect$/,
     );
   },

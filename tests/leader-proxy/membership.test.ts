@@ -10,9 +10,9 @@ test("C2: an admission stays unknown if its last attempt finds no leader", async
   };
   const connection = {
     cluster: { members: [] },
-    statuses: async () => [],
+    fetchAllStatuses: async () => [],
     waitForLeader: async () => (hasLeader ? { id: 0, term: 1 } : null),
-    client: () => ({ address: "", send }),
+    clientForMember: () => ({ address: "", send }),
     forgetLeader() {},
   };
   const current = {

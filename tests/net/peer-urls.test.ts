@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { formatAddress, parseUrl } from "../../src/base/config/peers.ts";
 import { PeerUrls } from "../../src/net/peer-urls.ts";
 
 function setUrls(urls: PeerUrls, ...members: readonly string[]): void {
   urls.members = () =>
     members.map((texts, id) => {
-      const parsed = texts.split(",").map((text) => defined(parseUrl(text), text));
-      return { id, address: formatAddress(defined(parsed[0], texts)), urls: parsed };
+      const parsed = texts.split(",").map((text) => requireDefined(parseUrl(text), text));
+      return { id, address: formatAddress(requireDefined(parsed[0], texts)), urls: parsed };
     });
 }
 
@@ -51,7 +51,7 @@ test("all URLs of a member are tried, and https in place of http, but not the re
 test("a URL that a member has reported is called when the listed one fails", () => {
   const urls = new PeerUrls([], false, false);
   setUrls(urls, "http://a:1");
-  urls.recordReportedUrl(0, defined(parseUrl("http://b:2"), "a URL"));
+  urls.recordReportedUrl(0, requireDefined(parseUrl("http://b:2"), "a URL"));
   expect(attempt(urls, "a:1", "error")).toBe("http://a:1");
   expect(attempt(urls, "a:1", "data")).toBe("http://b:2");
 });
@@ -61,7 +61,7 @@ test.each(["http://b:2", "https://c:3"])(
   (text) => {
     const urls = new PeerUrls([], true, true);
     setUrls(urls, "https://a:1", "https://c:3");
-    urls.recordReportedUrl(0, defined(parseUrl(text), text));
+    urls.recordReportedUrl(0, requireDefined(parseUrl(text), text));
     expect([attempt(urls, "a:1", "error"), attempt(urls, "a:1", "error")]).toEqual([
       "https://a:1",
       "https://a:1",

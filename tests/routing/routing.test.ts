@@ -2,7 +2,7 @@
 import { expect, spyOn, test } from "bun:test";
 import type { Command } from "../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
-import type { Forward, LeaderLink } from "../../src/routing/leader-link.ts";
+import type { ForwardRequest, LeaderLink } from "../../src/routing/leader-link.ts";
 import type { WriteCaller } from "../../src/routing/pending-writes.ts";
 import { createRouting } from "../../src/routing/routing.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
@@ -16,7 +16,7 @@ const put = (key: string): Command => ({ kind: "put", key, value: "v", request: 
 async function start(snapshots = {}) {
   const cluster = new NodeCluster(3, snapshots, { pipelinesOnlyFullBatches: true });
   const { clock } = cluster;
-  const forwards: Forward[] = [];
+  const forwards: ForwardRequest[] = [];
   const net = { fate: (_to: number): Fate => "delivered" };
   const send = <R>(
     to: number,
@@ -36,8 +36,8 @@ async function start(snapshots = {}) {
       forwards.push(request);
       send(to, settle, (reply) => at(to).forwardHandler.proposeForwarded(request, reply));
     },
-    ask: (to, request, settle) =>
-      send(to, settle, (reply) => void at(to).forwardHandler.handleLeaderRequest(request).then(reply)),
+    askLeader: (to, request, settle) =>
+      send(to, settle, (reply) => void at(to).forwardHandler.handleAskLeader(request).then(reply)),
     close() {},
   };
   const limits = { maxPendingProposals: 1000, maxPendingBytes: 1_000_000 };
@@ -47,9 +47,13 @@ async function start(snapshots = {}) {
   const at = (id: number) => all[id] as (typeof all)[number];
   await cluster.until(() => [0, 1, 2].every((id) => cluster.node(id).appliedIndex > 0));
   const write = (id: number, command: Command, writer: Partial<WriteCaller> = {}) =>
-    at(id).writes.write(command, { deadlineMs: clock.nowMs() + 7000, hasPermission: () => true, ...writer });
+    at(id).writeRouting.write(command, {
+      deadlineMs: clock.nowMs() + 7000,
+      hasPermission: () => true,
+      ...writer,
+    });
   const ask = (id: number, isChange: boolean) =>
-    at(id).leaderRequests.ask("who", Buffer.alloc(0), {
+    at(id).askLeaderRouting.askLeader("who", Buffer.alloc(0), {
       deadlineMs: clock.nowMs() + 7000,
       changesState: isChange,
       hasPermission: () => true,
@@ -136,7 +140,7 @@ test("between near members, entries wait for the last reply", async () => {
 
 test("a follower with watches learns of each commit at once", async () => {
   const { cluster, clock, write } = await start();
-  cluster.node(1).observe({ isWatched: () => true });
+  cluster.node(1).addObserver({ isWatched: () => true });
   // It may rest until its next reply.
   await clock.advance(5);
   for (let n = 0; n < 5; n++) {
@@ -207,7 +211,7 @@ test("R13: when the other follower stalls, one write waits for the resting one",
 
 test("a follower with watches learns the commit of its own writes from the replies alone", async () => {
   const { cluster, writes } = await writingAt(1);
-  cluster.node(1).observe({ isWatched: () => true });
+  cluster.node(1).addObserver({ isWatched: () => true });
   const requests = cluster.record("appendEntries");
   await writes(20);
   // Each follower still gets a heartbeat with every tick, which five writes take.
@@ -220,7 +224,7 @@ test("L6: the question of a follower in a later term confirms no leadership", as
   cluster.isolate(0);
   const question = { topic: "who", body: Buffer.alloc(0), checkedIndex: commitIndex, timeoutMs: 1000 };
   const replies = [currentTerm, currentTerm + 1].map((term) =>
-    at(0).forwardHandler.handleLeaderRequest({ ...question, asker: { id: 1, term } }),
+    at(0).forwardHandler.handleAskLeader({ ...question, asker: { id: 1, term } }),
   );
   expect((await cluster.finish(Promise.all(replies))).map(({ refusal }) => refusal)).toEqual([
     null,
@@ -343,7 +347,7 @@ test("W5: an urgent question is answered while a long entry is applied, unless i
   const [arrivals, urgency] = [[] as number[], { isNeeded: false }];
   at(0).forwardHandler.registerHandler("who", () => Buffer.from([Number(leader.isApplying)]), {
     onRequestArrived: () => void arrivals.push(clock.nowMs()),
-    mustWaitForApply: () => urgency.isNeeded,
+    dependsOnUnappliedEntries: () => urgency.isNeeded,
   });
   const resume = spyOn(leader, "resumeApply").mockImplementation(() => (clock.stall(1), null));
   void write(0, { kind: "compact", revision: 1, request: null, routed: null });

@@ -22,7 +22,7 @@ test.each([
   const call = { fail: ({ message }: Error) => outcome.resolve(message) } as unknown as ServerCall;
   const gate = new ClientGate();
   gate.delayCallsUntil(hold.promise);
-  gate.makeMethodsDelayable(port).get(path)?.(call);
+  gate.wrapMethodsToWaitAtGate(port).get(path)?.(call);
   expect(method).not.toHaveBeenCalled();
   hasRight = keepsRight;
   hold.resolve(true);

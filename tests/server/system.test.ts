@@ -1,7 +1,7 @@
 import { expect, test, spyOn } from "bun:test";
-import { gauge, processMetrics } from "../../src/base/observability/metrics.ts";
+import { gauge, collectProcessMetrics } from "../../src/base/observability/metrics.ts";
 import { pause } from "../../src/base/clock.ts";
-import { systemClock, OS_SYSTEM } from "../../src/server/system.ts";
+import { systemClock, REAL_OPERATING_SYSTEM } from "../../src/server/system.ts";
 
 test("a timer with a delay of more than 25 days does not fire at once", async () => {
   let ended = false;
@@ -15,16 +15,19 @@ test("a timer with a delay of more than 25 days does not fire at once", async ()
 
 test("without a free file descriptor, a status and the metrics have the last measured memory", () => {
   using rss = spyOn(process.memoryUsage, "rss").mockReturnValue(4711);
-  expect(OS_SYSTEM.residentBytes()).toBe(4711);
+  expect(REAL_OPERATING_SYSTEM.residentBytes()).toBe(4711);
   rss.mockImplementation(() => {
     throw new Error("EMFILE");
   });
-  expect(OS_SYSTEM.residentBytes()).toBe(4711);
-  expect(processMetrics()).toContainEqual(
+  expect(REAL_OPERATING_SYSTEM.residentBytes()).toBe(4711);
+  expect(collectProcessMetrics()).toContainEqual(
     gauge("process_resident_memory_bytes", "Memory of the process.", 4711),
   );
 });
 
 test("the memory that counts against a limit leaves out the mapped executable", () => {
-  expect(OS_SYSTEM.anonymousBytes()).toBeWithin(1, OS_SYSTEM.residentBytes() - 1_000_000);
+  expect(REAL_OPERATING_SYSTEM.anonymousMemoryBytes()).toBeWithin(
+    1,
+    REAL_OPERATING_SYSTEM.residentBytes() - 1_000_000,
+  );
 });

@@ -3,7 +3,7 @@
  * `raftkv simulate --seeds 1000 --replay`.
  */
 import { expect, setDefaultTimeout } from "bun:test";
-import { seedReport, CampaignTally } from "../../src/sim/campaign/tally.ts";
+import { seedReport, MultiSeedRunTally } from "../../src/sim/campaign/tally.ts";
 import { simulate } from "../../src/sim/simulation.ts";
 import { describeEvent } from "../../src/sim/trace-text.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
@@ -19,7 +19,7 @@ const SEEDS = 2;
 longTest(
   "a seed gives the same run every time, also when the run is observed or made by another process",
   async () => {
-    const tally = new CampaignTally();
+    const tally = new MultiSeedRunTally();
     const hashes = new Set<string>();
     for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed += 1) {
       const run = simulate({ seed, onTrace: describeEvent });

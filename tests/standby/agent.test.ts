@@ -106,7 +106,9 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
 longTest("a standby that was held during a takeover reports the fence again", () =>
   after({ common: "a=1" }, async (pair) => {
     await interruptTakeover(pair);
-    await ask(pair, ({ writer }) => writer.release({}, { kind: "parted", reason: "another cluster" }));
+    await ask(pair, ({ writer }) =>
+      writer.saveNotesAndReleaseWriteAccess({}, { kind: "parted", reason: "another cluster" }),
+    );
     await pair.waitForStandbyCatchUp();
     expect(pair.checker.storedNotes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
   }),

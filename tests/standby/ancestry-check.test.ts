@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { checkSnapshotAncestry } from "../../src/standby/ancestry-check.ts";
+import { checkSnapshotDescendsFromStandby } from "../../src/standby/ancestry-check.ts";
 import { SourceSnapshot } from "../../src/standby/snapshot.ts";
 import { longTest } from "../long-test.ts";
 import { after, ask, puts, type History } from "./histories.ts";
@@ -33,7 +33,7 @@ longTest.each<[string, boolean, History]>([
   after({ ...history, later: `${history.later} compact` }, async (pair) => {
     const answer = await ask(pair, async (connected) => {
       await using snapshot = await SourceSnapshot.download(connected);
-      return (await checkSnapshotAncestry(snapshot, connected.writer)) !== "other";
+      return (await checkSnapshotDescendsFromStandby(snapshot, connected.writer)) !== "other";
     });
     expect(answer).toBe(expected);
   }),

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { ScratchFile } from "../../src/backup/archive/scratch-file.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { createMemoryScratchFile } from "../../src/sim/backup/sim-archive.ts";
-import { Backlog } from "../../src/standby/backlog.ts";
+import { RevisionBacklog } from "../../src/standby/backlog.ts";
 import type { RevisionChanges } from "../../src/standby/rpc/changes.ts";
 
 /** Two fit into a step. */
@@ -13,15 +13,15 @@ function revisions(count: number): RevisionChanges[] {
   }));
 }
 
-function backlogIn(scratch: () => Promise<ScratchFile>): Backlog {
-  return new Backlog({ maxWriteBytes: 2000, createScratchFile: scratch });
+function backlogIn(scratch: () => Promise<ScratchFile>): RevisionBacklog {
+  return new RevisionBacklog({ maxWriteBytes: 2000, createScratchFile: scratch });
 }
 
-async function addAll(backlog: Backlog, count: number): Promise<void> {
+async function addAll(backlog: RevisionBacklog, count: number): Promise<void> {
   for (const changes of revisions(count)) await backlog.add(changes);
 }
 
-function takeAll(backlog: Backlog): RevisionChanges[] {
+function takeAll(backlog: RevisionBacklog): RevisionChanges[] {
   return Array.from({ length: backlog.batchCount }, () => backlog.take()).flat();
 }
 

@@ -7,8 +7,8 @@ test("an agent leaves a new claim alone, although that still has the notes of a 
   after({ common: "a=1" }, async (pair) => {
     const answer = await ask(pair, async ({ dependencies, writer }) => {
       const { standby } = writer;
-      await writer.release();
-      const former = await standby.requireState();
+      await writer.saveNotesAndReleaseWriteAccess();
+      const former = await standby.fetchStandbyStateOrFail();
       const atMember = standby.withMemberConnection.bind(standby);
       // The agent looks between the claim's first two steps.
       standby.withMemberConnection = async (use) => {
@@ -18,7 +18,7 @@ test("an agent leaves a new claim alone, although that still has the notes of a 
         await pause(dependencies.clock, 1500);
         return result;
       };
-      using taken = await StandbyWriter.acquire(dependencies, standby, former);
+      using taken = await StandbyWriter.acquireWriteAccess(dependencies, standby, former);
       return taken.notes.agent.hasReleasedWriteAccess;
     });
     expect(answer).toBe(false);

@@ -73,7 +73,7 @@ function requestOf(text: string): SimEtcdRequest {
 export async function ask(pair: SourceAndStandby, question: (connected: FollowContext) => Promise<unknown>) {
   let answer: unknown;
   const refusal = await refusalOf(pair, async (parts) => {
-    using claim = await StandbyWriter.acquireWithRetries(parts, new StandbyClient(parts));
+    using claim = await StandbyWriter.acquireWriteAccessWithRetries(parts, new StandbyClient(parts));
     using source = await connectSource(parts.source, parts.clock);
     answer = await question({ dependencies: parts, source, writer: claim });
   });

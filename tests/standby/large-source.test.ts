@@ -1,6 +1,6 @@
 /** On real processes. The source is RaftKV, or the executable that RAFTKV_TEST_SOURCE names. */
 import { expect } from "bun:test";
-import { PLAIN_DIALER } from "../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../src/net/dialer.ts";
 import { systemClock } from "../../src/net/system-clock.ts";
 import { readStandbyNotes } from "../../src/standby/notes.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
@@ -69,19 +69,26 @@ longTest(
     await waitFor("the load", () => agent.output().includes("the snapshot is loaded"));
     for (const key of "defghijklm") await put(key);
     using client = new StandbyClient({
-      standby: { name: "standby", addresses: [address], dialer: PLAIN_DIALER, loadAccounts: async () => [] },
+      standby: {
+        name: "standby",
+        addresses: [address],
+        dialer: ANONYMOUS_PLAINTEXT_DIALER,
+        loadAccounts: async () => [],
+      },
       clock: systemClock,
       retryTimeoutMs: 30_000,
     });
     const callsByAttempt = new Map<number, number | undefined>();
     await waitFor("six refused attempts", async () => {
-      const state = await client.requireState();
+      const state = await client.fetchStandbyStateOrFail();
       const { notFollowingReason, rateLimiterState, hasReleasedWriteAccess } = readStandbyNotes(state).agent;
       if (hasReleasedWriteAccess && /space|full/.test(notFollowingReason))
         callsByAttempt.set(state.agent, rateLimiterState?.calls);
       return callsByAttempt.size >= 6;
     });
     expect(new Set(callsByAttempt.values()).size).toBe(1);
-    expect(readStandbyNotes(await client.requireState()).agent.rateLimiterState?.snapshots).toBe(1);
+    expect(readStandbyNotes(await client.fetchStandbyStateOrFail()).agent.rateLimiterState?.snapshots).toBe(
+      1,
+    );
   },
 );

@@ -17,7 +17,11 @@ longTest("a remembered TTL does not replace that of a lease whose id was granted
     const remembered = new Map([[1n, 600]]);
     const hasSucceeded = await run(pair, async (parts) => {
       const standby = new StandbyClient(parts);
-      using claim = await StandbyWriter.acquire(parts, standby, await standby.requireState());
+      using claim = await StandbyWriter.acquireWriteAccess(
+        parts,
+        standby,
+        await standby.fetchStandbyStateOrFail(),
+      );
       using link = await connectSource(parts.source, parts.clock);
       await reconcileLeases(link, claim, remembered);
     });

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import type { StandbyNotes, StandbyState } from "../../src/net/wire/wire.ts";
 import { readStandbyNotes, storedNotesOrDefaults, toStoredNotes } from "../../src/standby/notes.ts";
-import { nextPhase, phaseOf, type PhaseEvent, type Phase } from "../../src/standby/phase.ts";
+import { nextPhase, phaseOf, type StandbyPhaseEvent, type Phase } from "../../src/standby/phase.ts";
 
 const HELD: Phase = { name: "held", reason: "restored" };
 const SEALED: Phase = { name: "sealed", atMs: 5 };
 const PHASES: Phase[] = [{ name: "loading" }, { name: "following" }, HELD, { name: "fenced" }, SEALED];
 const PLAIN = ["loadBegun", "loadGivenUp", "loaded", "continued", "fencing", "unfenced"] as const;
-const OBSERVATIONS: PhaseEvent[] = [
+const OBSERVATIONS: StandbyPhaseEvent[] = [
   ...PLAIN.map((kind) => ({ kind })),
   { kind: "opened", isSourceLost: true },
   { kind: "changed" },

@@ -26,7 +26,7 @@ async function setQuota(
     machine.config = {
       ...config,
       tracksUsageStatistics: false,
-      slowLogThresholds: { callMs: Infinity, applyMs: Infinity },
+      slowCallThresholds: { callMs: Infinity, applyMs: Infinity },
       retention,
       space: { ...config.space, quotaBytes },
     };
@@ -96,7 +96,7 @@ longTest("a standby whose keys exceed the quota takes no snapshots, and goes on 
     const pair = await fullStandby(source);
     const snapshots = pair.checker.storedNotes?.cost?.snapshots ?? NaN;
     await source.sleep(20_000);
-    expect(standbyState(pair).clusterInfo.isOutOfSpace).toBeTrue();
+    expect(standbyState(pair).clusterInfo.hasOutOfSpaceAlarm).toBeTrue();
     expect(pair.checker.storedNotes?.cost?.snapshots).toBe(snapshots);
     await setQuota(pair, 2 * QUOTA);
     await pair.waitForStandbyCatchUp();

@@ -1,8 +1,8 @@
 /** The steps of stories about a source and its standby, in virtual time. */
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
-import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
+import type { FollowCommandFunction } from "../../src/sim/standby/follow-process.ts";
 import { SourceAndStandby } from "../../src/sim/standby/site-pair.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
 import type { FollowDependencies } from "../../src/standby/dependencies.ts";
@@ -17,7 +17,7 @@ export async function following(source: ClusterSite): Promise<SourceAndStandby> 
   return pair;
 }
 
-export async function run(pair: SourceAndStandby, command: FollowCommand): Promise<boolean> {
+export async function run(pair: SourceAndStandby, command: FollowCommandFunction): Promise<boolean> {
   const process = pair.startCommand("command", command);
   await pair.source.requireEventually("the command ends", () => process.hasEnded);
   return process.hasSucceeded;
@@ -56,13 +56,13 @@ export async function replaceAgent(
   return warnings;
 }
 
-export const onlyPlan: FollowCommand = async (parts) => {
+export const onlyPlan: FollowCommandFunction = async (parts) => {
   using takeover = new Takeover(parts, new StandbyClient(parts), []);
   await takeover.plan();
 };
 
 /** Resolves to the error of a command; to "" if it succeeds. */
-export async function refusalOf(pair: SourceAndStandby, command: FollowCommand): Promise<string> {
+export async function refusalOf(pair: SourceAndStandby, command: FollowCommandFunction): Promise<string> {
   let refusal = "";
   await run(pair, (parts) => command(parts).catch((error) => void (refusal = error.message)));
   return refusal;
@@ -86,7 +86,7 @@ export function prepareRollback({ source, checker }: SourceAndStandby): () => Pr
 /** Returns a new address that answers with the cluster id, the history and the members of the source, as a copy of it does. */
 export function lookalikeOf({ network, machines }: ClusterSite): string {
   const address = "copy:2380";
-  network.ports.set(address, defined(network.ports.get(machines[0].address), "the source runs"));
+  network.ports.set(address, requireDefined(network.ports.get(machines[0].address), "the source runs"));
   return address;
 }
 
@@ -96,5 +96,5 @@ export function withSource(parts: FollowDependencies, ...addresses: readonly str
 
 /** Returns the state of the standby's first member. */
 export function standbyState({ checker, standby }: SourceAndStandby): KvStateMachine {
-  return defined(checker.stateMachines.get(standby.machines[0]), "the standby has started");
+  return requireDefined(checker.stateMachines.get(standby.machines[0]), "the standby has started");
 }

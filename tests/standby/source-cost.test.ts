@@ -1,8 +1,8 @@
 /** What the source is asked for when something goes wrong at the standby's side (Y6). */
 import { expect } from "bun:test";
-import { defined } from "../../src/base/assert.ts";
+import { requireDefined } from "../../src/base/assert.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
-import type { Limit } from "../../src/engine/kv/limits.ts";
+import type { UsageLimit } from "../../src/engine/kv/limits.ts";
 import { SET_LIMIT_RPC } from "../../src/net/wire/limit-codec.ts";
 import type { SourceCost } from "../../src/net/wire/wire.ts";
 import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
@@ -35,7 +35,7 @@ function startAgent(
 }
 
 function costOf({ checker }: SourceAndStandby): SourceCost {
-  return defined(checker.storedNotes?.cost, "an agent has run");
+  return requireDefined(checker.storedNotes?.cost, "an agent has run");
 }
 
 function call(site: ClusterSite, what: SimEtcdRequest): Promise<void> {
@@ -131,7 +131,7 @@ longTest("a new agent does not ask for all TTLs again", () =>
   }),
 );
 
-longTest.each<Partial<Limit>>([
+longTest.each<Partial<UsageLimit>>([
   { name: "app/", readBytesPerSecond: 5000 },
   { name: "", readBytesPerSecond: 5000 },
   { name: "", readsPerSecond: 3 },

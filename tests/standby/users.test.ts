@@ -4,7 +4,7 @@ import { RaftKvError } from "../../src/base/errors.ts";
 import { RPCS } from "../../src/client-core/rpcs.ts";
 import { clusterProblems } from "../../src/health/problems.ts";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
-import { singleKey } from "../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../src/engine/kv/key-range.ts";
 import { RPC } from "../../src/net/methods.ts";
 import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
@@ -21,7 +21,7 @@ import { StandbyWriter } from "../../src/standby/claim.ts";
 import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
 
 const KEY = Buffer.from("secret");
-const RANGE = singleKey("secret");
+const RANGE = singleKeyRange("secret");
 const USERS: readonly AuthChange[] = [
   { kind: "addUser", user: "root", passwordHash: "root" },
   { kind: "grantRole", user: "root", role: "root" },
@@ -74,7 +74,7 @@ async function followingWith(source: ClusterSite, changes: readonly AuthChange[]
 /** Starts an agent that gets a snapshot only while `budget.hasSnapshot` is true. */
 async function rationAgent(pair: SourceAndStandby, budget: { hasSnapshot: boolean }): Promise<void> {
   await replaceAgent(pair, (parts) => {
-    parts.source.budget.snapshotWaitMs = () => (budget.hasSnapshot ? 0 : 100_000);
+    parts.source.budget.waitBeforeNextSnapshotMs = () => (budget.hasSnapshot ? 0 : 100_000);
     return parts;
   });
   await pair.source.sleep(5000);
@@ -222,8 +222,8 @@ longTest("Y7: a standby with frozen users serves only root", () =>
   withSource(async (source) => {
     const pair = await followingWith(source, [...USERS, ENABLE]);
     await run(pair, async (parts) => {
-      const claim = await StandbyWriter.acquireWithRetries(parts, new StandbyClient(parts));
-      await claim.release({ users: { isCopyingDisabled: true } });
+      const claim = await StandbyWriter.acquireWriteAccessWithRetries(parts, new StandbyClient(parts));
+      await claim.saveNotesAndReleaseWriteAccess({ users: { isCopyingDisabled: true } });
     });
     await putSecret(source, "new secret");
     await untilRead(pair, "root");

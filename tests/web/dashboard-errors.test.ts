@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, expect, mock, spyOn, test } from "bun:test";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { etcdError, STANDBY_ERROR_TEXT } from "../../src/net/wire/etcd-errors.ts";
-import { fetchKey, writeKey } from "../../src/web/dashboard/keys/store.ts";
+import { fetchKey, putOrDeleteKeyIfUnchanged } from "../../src/web/dashboard/keys/store.ts";
 
 beforeEach(() => void Object.assign(globalThis, { sessionStorage: { getItem: () => null } }));
 afterEach(() => {
@@ -17,7 +17,7 @@ function failOnce({ status, message }: GrpcError) {
 
 test("a read that a standby refuses is repeated as a serializable one", async () => {
   const fetched = failOnce(etcdError(STANDBY_ERROR_TEXT));
-  expect(await fetchKey("k")).toEqual({ current: null, readAtRevision: 7 });
+  expect(await fetchKey("k")).toEqual({ current: null, revisionWhenRead: 7 });
   expect(fetched.mock.calls[1]?.[1]?.body).toContain('"serializable":true');
 });
 
@@ -31,5 +31,5 @@ test.each([
   ["permission denied", /^permission denied$/],
 ] as const)("a write that fails with %p says whether it is in doubt", async (text, shown) => {
   failOnce(etcdError(text));
-  await expect(writeKey("k", "v", null)).rejects.toThrow(shown);
+  await expect(putOrDeleteKeyIfUnchanged("k", "v", null)).rejects.toThrow(shown);
 });

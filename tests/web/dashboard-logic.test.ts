@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { editableText, formatDuration, preview, toUtf8ByteString } from "../../src/web/dashboard/format.ts";
 import { describeStamp } from "../../src/web/dashboard/keys/history.ts";
-import { keyLinkToUrlHash, keyLinkFromUrlHash } from "../../src/web/dashboard/keys/key-link.ts";
+import { keysViewStateToUrlHash, keysViewStateFromUrlHash } from "../../src/web/dashboard/keys/key-link.ts";
 import type { SeriesPoint } from "../../src/net/wire/wire.ts";
 import { periodFromUrlHash, periodToUrlQuery } from "../../src/web/dashboard/charts/period.ts";
 import { CHARTS, intervalStartTimes } from "../../src/web/dashboard/charts/series.ts";
@@ -75,14 +75,14 @@ test("a duration has the unit that fits", () => {
 
 test("a link keeps the range and the minute, and a broken one shows the present", () => {
   expect(
-    periodFromUrlHash(`#load${periodToUrlQuery({ rangeLabel: "6h", selectedMinuteMs: 150_000 })}`),
+    periodFromUrlHash(`#load${periodToUrlQuery({ timeRangeLabel: "6h", selectedMinuteStartMs: 150_000 })}`),
   ).toEqual({
-    rangeLabel: "6h",
-    selectedMinuteMs: 120_000,
+    timeRangeLabel: "6h",
+    selectedMinuteStartMs: 120_000,
   });
   expect(periodFromUrlHash("#load?range=constructor&at=never")).toEqual({
-    rangeLabel: "15m",
-    selectedMinuteMs: null,
+    timeRangeLabel: "15m",
+    selectedMinuteStartMs: null,
   });
 });
 
@@ -100,11 +100,11 @@ test("a link keeps every byte of a key and a search", () => {
   const bytes = fc.uint8Array({ minLength: 1 }).map((each) => String.fromCharCode(...each));
   fc.assert(
     fc.property(bytes, fc.constantFrom("prefix", "containing"), fc.option(bytes), (search, match, key) => {
-      const { hash } = new URL(keyLinkToUrlHash({ search, match, key }), "http://localhost");
-      expect(keyLinkFromUrlHash(hash)).toEqual({ search, match, key });
+      const { hash } = new URL(keysViewStateToUrlHash({ search, match, key }), "http://localhost");
+      expect(keysViewStateFromUrlHash(hash)).toEqual({ search, match, key });
     }),
   );
-  expect(keyLinkFromUrlHash("#keys?key=/ü+100%")).toEqual({
+  expect(keysViewStateFromUrlHash("#keys?key=/ü+100%")).toEqual({
     search: "",
     match: "prefix",
     key: toUtf8ByteString("/ü+100%"),

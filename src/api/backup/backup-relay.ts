@@ -4,13 +4,13 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
-import { callMemberAsClient } from "../call-as-client.ts";
+import { callMemberOnBehalfOfClient } from "../call-as-client.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 /** The timeout for relaying a call that has no deadline. */
 const DEFAULT_TIMEOUT_MS = 60_000;
 /** The timeout for relaying a progress report. A member that misses one report gets the next. */
-const REPORT_TIMEOUT_MS = 400;
+const PROGRESS_RELAY_TIMEOUT_MS = 400;
 
 /** Returns the Backup service of a frontend. It relays each call to the member that the request names, or else to the leader. */
 export function backupRelayService(current: CurrentCluster): Handlers<"Backup"> {
@@ -43,7 +43,9 @@ export function broadcastArchiveReport(
 ): Promise<readonly PromiseSettledResult<object>[]> {
   const members = current.connection?.cluster.members.filter(({ id }) => id !== except) ?? [];
   return Promise.allSettled(
-    members.map(({ id }) => relay(current, "ReportArchived", { ...report, to: id }, call, REPORT_TIMEOUT_MS)),
+    members.map(({ id }) =>
+      relay(current, "ReportArchived", { ...report, to: id }, call, PROGRESS_RELAY_TIMEOUT_MS),
+    ),
   );
 }
 
@@ -58,7 +60,7 @@ async function relay(
   if (connection === null) throw new RaftKvError("unavailable", noClusterError.error);
   const to = args.to ?? (await connection.waitForLeader(deadlineIn(timeoutMs)))?.id;
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
-  const client = connection.client(to);
+  const client = connection.clientForMember(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
-  return callMemberAsClient({ authenticator, call, timeoutMs }, client, ["Backup", method], args);
+  return callMemberOnBehalfOfClient({ authenticator, call, timeoutMs }, client, ["Backup", method], args);
 }

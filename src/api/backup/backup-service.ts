@@ -7,7 +7,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
+import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import type {
   BackupTarget,
   BaseReply,
@@ -21,16 +21,22 @@ import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../../engine/kv/cluster-version.ts";
-import { SEVERED_LINEAGE_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
-import { ACCEPTED_DATA_LOSS_PREFIX, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
+import {
+  NEVER_MATCHING_LINEAGE_CHECKSUM,
+  checksumOfSampleAtOrBefore,
+} from "../../engine/kv/state/lineage.ts";
+import {
+  ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
+  MAX_ARCHIVES,
+} from "../../engine/node/feed/archive-progress.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import type { Audit } from "../journal/audit.ts";
+import type { ClientActionAuditor } from "../journal/audit.ts";
 
 /**
  * How long ReadLog waits for this member to catch up with the leader. After this timeout the reply is marked as stale,
  * so that the backup agent can ask another member.
  */
-const CATCH_UP_TIMEOUT_MS = 150;
+const CATCH_UP_WITH_LEADER_TIMEOUT_MS = 150;
 const MAX_LONG_POLL_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
 const MAX_REPORT_TEXT_LENGTH = 4096;
@@ -41,18 +47,18 @@ export interface BackupContext {
   readonly members: Pick<Members, "list">;
   readonly clock: Clock;
   readonly snapshots: OpenSnapshots;
-  readonly rights: Pick<Authorizer, "authorOf"> & {
+  readonly authorizer: Pick<Authorizer, "authorOf"> & {
     check(...args: Parameters<Authorizer["check"]>): unknown;
   };
-  readonly audit: Pick<Audit, "recordDownload">;
+  readonly audit: Pick<ClientActionAuditor, "recordDownload">;
   /** Returns whether the backup agent is authorised only on peer ports, and so needs the other members' peer URLs. */
   readonly usesPeerPorts?: (call: CallContext) => boolean;
   /** Forwards the backup agent's progress report to the other members. */
-  readonly broadcastReport: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
+  readonly broadcastBackupProgress: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
 }
 
 export function backupService(context: BackupContext): Handlers<"Backup"> {
-  const { node, identity, snapshots, rights, broadcastReport } = context;
+  const { node, identity, snapshots, authorizer, broadcastBackupProgress } = context;
   const checkTarget = ({ clusterId, to = identity.serverId }: BackupTarget): void => {
     if (clusterId === identity.clusterId && to === identity.serverId) return;
     const what = `this is server ${identity.serverId} of cluster ${identity.clusterId}`;
@@ -71,15 +77,15 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     ReadLog: async (args, call) => {
       const reply = await readLog(context, args);
       // Check permissions again, because the entries just read may have revoked them.
-      rights.check(call, NO_PERMISSIONS_REQUIRED);
+      authorizer.check(call, NO_PERMISSIONS_REQUIRED);
       return { ...reply, clientUrls: otherMemberUrls(context, call) };
     },
 
     TakeBase: async (args, call) => {
       checkTarget(args);
       const reply = await takeBaseSnapshot(context);
-      rights.check(call, NO_PERMISSIONS_REQUIRED);
-      context.audit.recordDownload("a base for a continuous backup", rights.authorOf(call));
+      authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+      context.audit.recordDownload("a base for a continuous backup", authorizer.authorOf(call));
       return reply;
     },
 
@@ -89,7 +95,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       const offset = requireUnsignedInteger("offset", args.offset);
       if (offset > info.totalBytes)
         throw invalidArgumentError(`offset is ${offset}, but the base has ${info.totalBytes} bytes`);
-      return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
+      return { data: await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) };
     },
 
     ReadHash: async (args) => {
@@ -115,11 +121,16 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
           "until all members are upgraded, each forgets its archives when it restarts",
         );
       if (node.logFeed.archiveProgress.statuses().some(({ lostHistory }) => lostHistory === args.archive)) {
-        await expectArchive(ACCEPTED_DATA_LOSS_PREFIX + args.archive, true, rights.authorOf(call));
-        if (node.logFeed.archiveProgress.isRegistered(ACCEPTED_DATA_LOSS_PREFIX + args.archive)) return {};
+        await expectArchive(
+          ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS + args.archive,
+          true,
+          authorizer.authorOf(call),
+        );
+        if (node.logFeed.archiveProgress.isRegistered(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS + args.archive))
+          return {};
         throw new RaftKvError("unavailable", "the loss may not be accepted yet: try again");
       }
-      await expectArchive(args.archive.slice(0, MAX_REPORT_TEXT_LENGTH), false, rights.authorOf(call));
+      await expectArchive(args.archive.slice(0, MAX_REPORT_TEXT_LENGTH), false, authorizer.authorOf(call));
       if (node.logFeed.archiveProgress.isRegistered(args.archive))
         throw new RaftKvError(
           "unavailable",
@@ -137,9 +148,11 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
         throw invalidArgumentError(
           `the name of the archive has more than ${MAX_REPORT_TEXT_LENGTH} characters`,
         );
-      if (archive.startsWith(ACCEPTED_DATA_LOSS_PREFIX))
-        throw invalidArgumentError(`the name of an archive cannot begin with ${ACCEPTED_DATA_LOSS_PREFIX}`);
-      const isTaken = node.logFeed.archiveProgress.recordReport({
+      if (archive.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS))
+        throw invalidArgumentError(
+          `the name of an archive cannot begin with ${ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS}`,
+        );
+      const isTaken = node.logFeed.archiveProgress.tryRecordAgentReport({
         ...args,
         fault: fault.slice(0, MAX_REPORT_TEXT_LENGTH),
         lostHistory: lostHistory.slice(0, MAX_REPORT_TEXT_LENGTH),
@@ -162,7 +175,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       }
       // Wake the node, so that it deletes the log files that the backup agent no longer needs.
       node.wake();
-      if (args.to === undefined) await broadcastReport(args, call);
+      if (args.to === undefined) await broadcastBackupProgress(args, call);
       return {};
     },
   };
@@ -175,11 +188,12 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
   const from = requireUnsignedInteger("from", args.from);
   const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
   const timeOfDayMs = node.wallClock.localWallClockMs;
-  const isCurrent = (!wantsEntries || logFeed.catchesUpInOneRead(from)) && (await tryCatchUp(context));
+  const isCurrent =
+    (!wantsEntries || logFeed.doesRestFitInOneRead(from)) && (await tryCatchUpWithLeader(context));
   if (wantsEntries && isCurrent) await logFeed.untilApplied(from, waitMs);
   const batch = wantsEntries
     ? await logFeed.read(from)
-    : { entries: [], stateSummary: logFeed.currentSummary };
+    : { entries: [], stateSummary: logFeed.currentStateSummary };
   return {
     clusterId: identity.clusterId,
     entries: entriesToWire(batch?.entries ?? []),
@@ -204,16 +218,16 @@ function otherMemberUrls(
   return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }
 
-/** Resolves to whether this member applies all previously acknowledged writes within CATCH_UP_TIMEOUT_MS. */
-function tryCatchUp({ node, clock }: BackupContext): Promise<boolean> {
+/** Resolves to whether this member applies all previously acknowledged writes within CATCH_UP_WITH_LEADER_TIMEOUT_MS. */
+function tryCatchUpWithLeader({ node, clock }: BackupContext): Promise<boolean> {
   const late = Promise.withResolvers<boolean>();
-  const timer = clock.setTimer(CATCH_UP_TIMEOUT_MS, () => late.resolve(false));
+  const timer = clock.setTimer(CATCH_UP_WITH_LEADER_TIMEOUT_MS, () => late.resolve(false));
   const read = node.awaitLinearizableRead().then(({ kind }) => kind === "ready");
   return Promise.race([read, late.promise]).finally(() => timer.cancel());
 }
 
 function requireStandbyLoaded({ logFeed }: Node): void {
-  if (logFeed.awaitsStandbyLoad)
+  if (logFeed.isStandbyAwaitingFirstCopy)
     throw new RaftKvError("unavailable", "the standby has not loaded its source yet");
 }
 
@@ -228,7 +242,7 @@ async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<Bas
   if (
     source === null ||
     mark === null ||
-    sampleChecksumAt(node.logFeed.lineageSamples, mark.index) === SEVERED_LINEAGE_CHECKSUM
+    checksumOfSampleAtOrBefore(node.logFeed.lineageSamples, mark.index) === NEVER_MATCHING_LINEAGE_CHECKSUM
   )
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
   return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.logFeed.lineageSamples };

@@ -19,17 +19,24 @@ import type { Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
-import { type ServeStream, type ServerStream, streaming } from "../../net/grpc/server/streaming-method.ts";
+import {
+  type ServerStreamHandler,
+  type ServerStream,
+  streamingMethod,
+} from "../../net/grpc/server/streaming-method.ts";
 import type { StoreAccess } from "../etcd/store-access.ts";
-import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { responseSizeEstimator } from "../etcd/kv/answer-size.ts";
-import { checkLeader } from "../etcd/leader-requirement.ts";
+import { checkHasLeaderIfRequired } from "../etcd/leader-requirement.ts";
 import { schemaDecoder, cachingRequestDecoder, nativeMethodCodec } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { unary } from "../../net/grpc/server/unary-method.ts";
-import { withMultiplexing, type ServeMultiplexed } from "../../net/grpc/server/multiplexed-method.ts";
+import {
+  withMultiplexing,
+  type MultiplexedRequestHandler,
+} from "../../net/grpc/server/multiplexed-method.ts";
 import type { AuthGuard } from "../../auth/guard.ts";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 
 export type ServedMethod = readonly [path: string, method: Method];
 
@@ -43,19 +50,19 @@ export type Handler<Request = unknown> = (
   bytes: Buffer,
 ) => Promise<object | null>;
 
-export interface CallPipeline {
+export interface CallPipelineDependencies {
   /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */
-  readonly queue: TurnQueue;
+  readonly queue: FairScheduler;
   readonly requestLimits?: RequestLimits;
   /** Returns whether a leader is known. Without this function, a client's "hasleader" gRPC metadata is ignored. */
   readonly hasLeader?: () => boolean;
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
-  readonly access?: Pick<StoreAccess, "authorizeThenRun"> | undefined;
+  readonly access?: Pick<StoreAccess, "catchUpAuthorizeAndRun"> | undefined;
   /**
    * Authorizes each call on a multiplexed stream, because authentication may have been enabled since the stream began.
    * Without a guard, all calls are allowed.
    */
-  readonly guard?: Pick<AuthGuard, "check"> | null;
+  readonly guard?: Pick<AuthGuard, "authorizeUnlessDeferred"> | null;
 }
 
 /** etcd's Lock and Election services replace these statuses with UNKNOWN, and keep only the error's message. */
@@ -69,7 +76,7 @@ const STATUSES_REPORTED_AS_UNKNOWN: ReadonlySet<number> = new Set([
 
 /** Creates a unary method that runs the handler. */
 export function serveUnary<Request>(
-  pipeline: CallPipeline,
+  pipeline: CallPipelineDependencies,
   rpc: MethodDeclaration<Request>,
   handler: Handler<Request>,
 ): ServedMethod {
@@ -102,17 +109,18 @@ export function serveUnary<Request>(
  * rate limits and accounting are skipped.
  */
 function serveMultiplexed<Request>(
-  { guard }: CallPipeline,
+  { guard }: CallPipelineDependencies,
   rpc: MethodDeclaration<Request>,
   handler: Handler<Request>,
-): ServeMultiplexed {
+): MultiplexedRequestHandler {
   const decode = schemaDecoder(rpc);
-  const { responseSerialize } = defined(nativeMethodCodec(rpc), `raft.proto lacks ${rpc.path}`);
+  const { responseSerialize } = requireDefined(nativeMethodCodec(rpc), `raft.proto lacks ${rpc.path}`);
   return (bytes, stream, answer) => {
     try {
-      guard?.check(stream, rpc.path);
+      guard?.authorizeUnlessDeferred(stream, rpc.path);
       void handler(decode(bytes) as Request, stream, bytes).then(
-        (response) => answer(responseSerialize(defined(response, "a multiplexed call has a response"))),
+        (response) =>
+          answer(responseSerialize(requireDefined(response, "a multiplexed call has a response"))),
         (error: unknown) => answer(toGrpcError(rpc, error)),
       );
     } catch (error) {
@@ -123,7 +131,7 @@ function serveMultiplexed<Request>(
 
 /** Creates a server-streaming method. The handler sends its responses on the stream, which also signals cancellation. */
 export function serveStream<Request>(
-  pipeline: CallPipeline,
+  pipeline: CallPipelineDependencies,
   rpc: MethodDeclaration<Request>,
   handler: (request: Request, stream: ServerStream) => Promise<void>,
 ): ServedMethod {
@@ -132,9 +140,9 @@ export function serveStream<Request>(
     for await (const bytes of stream) return handle(stream.call, bytes);
     throw new GrpcError(STATUS.internal, "no request message");
   };
-  const mapped: ServeStream = (stream) =>
+  const mapped: ServerStreamHandler = (stream) =>
     serve(stream).catch((error: unknown) => Promise.reject(toGrpcError(rpc, error)));
-  return [rpc.path, streaming(mapped, pipeline.queue)];
+  return [rpc.path, streamingMethod(mapped, pipeline.queue)];
 }
 
 export function isUrgentPeerMethod({ peer }: MethodDeclaration): boolean {
@@ -147,23 +155,23 @@ export function reportsErrorsInReply({ service }: MethodDeclaration): boolean {
 }
 
 function withRequestChecks<Request, Result>(
-  { requestLimits, hasLeader, access }: CallPipeline,
+  { requestLimits, hasLeader, access }: CallPipelineDependencies,
   rpc: MethodDeclaration<Request>,
   handler: (request: Request, call: ServerCall, bytes: Buffer) => Promise<Result>,
 ): (call: ServerCall, bytes: Buffer) => Promise<Result> {
   const decode = cachingRequestDecoder(rpc, requestLimits);
   const leader = hasLeader === undefined ? null : { hasLeader };
   const checker =
-    rpc.check === "linearizable" ? defined(access, `nothing checks the rights of ${rpc.path}`) : null;
+    rpc.check === "linearizable" ? requireDefined(access, `nothing checks the rights of ${rpc.path}`) : null;
   const authorized: typeof handler =
     checker === null
       ? handler
       : (request, call, bytes) =>
-          checker.authorizeThenRun(call, rpc.format.keys?.(request) ?? null, () =>
+          checker.catchUpAuthorizeAndRun(call, rpc.format.keys?.(request) ?? null, () =>
             handler(request, call, bytes),
           );
   return (call, bytes) => {
-    if (leader !== null) checkLeader(leader, call);
+    if (leader !== null) checkHasLeaderIfRequired(leader, call);
     return authorized(decode(call, bytes), call, bytes);
   };
 }

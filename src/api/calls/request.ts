@@ -4,7 +4,7 @@ import type { MethodDeclaration } from "../../net/declaration.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
-import { type FramedRpc, type ServiceName, services } from "../../net/wire/definition.ts";
+import { type RpcWithGrpcFraming, type ServiceName, services } from "../../net/wire/definition.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { requestDecoder } from "../../net/wire/etcd-codec.ts";
 import { decodeWithinLimits } from "../../net/requests/request-cursor.ts";
@@ -12,7 +12,11 @@ import { decodeWithinLimits } from "../../net/requests/request-cursor.ts";
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
 /** Returns the request and response codecs of a raft.proto method, or undefined for any other method. */
-export function nativeMethodCodec({ isNative, service, name }: MethodDeclaration): FramedRpc | undefined {
+export function nativeMethodCodec({
+  isNative,
+  service,
+  name,
+}: MethodDeclaration): RpcWithGrpcFraming | undefined {
   return isNative ? services[service as ServiceName][name] : undefined;
 }
 

@@ -1,7 +1,7 @@
 /** Sends unary responses, buffering no more than flow control lets the client receive. */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { FramedRpc } from "../../net/wire/definition.ts";
+import type { RpcWithGrpcFraming } from "../../net/wire/definition.ts";
 import { trackSending } from "../load/long-answers.ts";
 
 /**
@@ -15,7 +15,7 @@ const CHUNK_BYTES = 256 * 1024;
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
 /** If a response contains a string above this length, encoding is deferred until the client can receive the response. */
-const MAX_EAGER_ENCODE_CHARS = 8192;
+const MAX_EAGERLY_ENCODED_STRING_CHARS = 8192;
 
 export function sendBytes(call: ServerCall, message: Buffer | ChunkedMessage): void {
   const isWhole = message instanceof Uint8Array;
@@ -36,7 +36,11 @@ function* splitIntoChunks(message: Buffer): Generator<Buffer> {
 }
 
 /** Sends a response and ends the call. Long strings and lists are not encoded until the client can receive them. */
-export function sendReply(call: ServerCall, response: object, frame: FramedRpc["frameResponse"]): void {
+export function sendReply(
+  call: ServerCall,
+  response: object,
+  frame: RpcWithGrpcFraming["frameResponse"],
+): void {
   const values: readonly unknown[] = Object.values(response);
   const mayWait = values.some(isListOrLongString) && !values.some((value) => value instanceof Uint8Array);
   const { error, code, value } = response as Readonly<Record<string, unknown>>;
@@ -48,5 +52,5 @@ export function sendReply(call: ServerCall, response: object, frame: FramedRpc["
 }
 
 function isListOrLongString(value: unknown): boolean {
-  return typeof value === "string" ? value.length > MAX_EAGER_ENCODE_CHARS : Array.isArray(value);
+  return typeof value === "string" ? value.length > MAX_EAGERLY_ENCODED_STRING_CHARS : Array.isArray(value);
 }

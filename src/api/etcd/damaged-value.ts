@@ -1,5 +1,5 @@
 /** Lets calls wait while a damaged value is repaired from another member. A call fails if the repair fails or takes too long. */
-import { DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -19,18 +19,19 @@ export const AWAITING_REPAIR_CHUNK: Uint8Array = new Uint8Array(0);
  * Throws otherwise, and also once the fetch is overdue, which takes a few seconds. A longer wait would be costly,
  * because a paused response is polled in every event loop turn.
  */
-export function awaitingRepairChunkOrThrow(error: unknown): Uint8Array {
-  if (error instanceof DamagedValue && error.copySearchState === "sought") return AWAITING_REPAIR_CHUNK;
+export function pauseChunkIfRepairingElseThrow(error: unknown): Uint8Array {
+  if (error instanceof DamagedValueError && error.intactCopySearchState === "sought")
+    return AWAITING_REPAIR_CHUNK;
   throw damageToGrpcError(error);
 }
 
-/** Converts a DamagedValue to a gRPC error. Returns other errors unchanged. */
-export function damageToGrpcError(error: DamagedValue): GrpcError;
+/** Converts a DamagedValueError to a gRPC error. Returns other errors unchanged. */
+export function damageToGrpcError(error: DamagedValueError): GrpcError;
 export function damageToGrpcError(error: unknown): unknown;
 export function damageToGrpcError(error: unknown): unknown {
-  if (!(error instanceof DamagedValue)) return error;
+  if (!(error instanceof DamagedValueError)) return error;
   return new GrpcError(
-    error.copySearchState === "lost" ? STATUS.dataLoss : STATUS.unavailable,
+    error.intactCopySearchState === "lost" ? STATUS.dataLoss : STATUS.unavailable,
     error.clientMessage,
   );
 }
@@ -39,9 +40,9 @@ export function damageToGrpcError(error: unknown): unknown {
 export function waitForValueRepair(
   clock: Pick<Clock, "setTimer">,
   call: Partial<Pick<ServerCall, "remainingMs">> | null,
-  damaged: DamagedValue,
+  damaged: DamagedValueError,
 ): Promise<boolean> {
-  if (damaged.isRepairOver || !damaged.mayBeRepaired) return Promise.resolve(true);
+  if (damaged.isRepairedOrCompacted || !damaged.isRepairStillPossible) return Promise.resolve(true);
   return new Promise((resolve) => {
     const waitMs = Math.max(
       0,

@@ -2,7 +2,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { HEADER_FIELD, RESPONSE_HEADER } from "../../engine/kv/txn/etcd-fields.ts";
+import { HEADER_FIELD, RESPONSE_HEADER_FIELDS } from "../../engine/kv/txn/etcd-fields.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, etcdMemberIdOf, type InheritedEtcdIds } from "../../engine/storage/member-ids.ts";
 import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../../net/wire/etcd-codec.ts";
@@ -18,28 +18,28 @@ export function encodedResponseRevision(response: Buffer): Revision {
   const cursor = new MessageCursor(response);
   if (cursor.nextTag() !== bytesTag(HEADER_FIELD)) return 0;
   const header = cursor.readMessage();
-  return header.seekToTag(integerTag(RESPONSE_HEADER.revision)) ? header.readInteger() : 0;
+  return header.seekToTag(integerTag(RESPONSE_HEADER_FIELDS.revision)) ? header.readInteger() : 0;
 }
 
 const writer = new MessageWriter();
 
 /** Writes the header that every response begins with. */
-export class ResponseHeaders {
+export class ResponseHeaderEncoder {
   /** The fields `cluster_id` and `member_id`. */
   readonly #encodedIdFields: Buffer;
   readonly #getTerm: () => number;
 
   constructor(clusterId: string, id: MemberId, term: () => number, longIds?: InheritedEtcdIds) {
     this.#encodedIdFields = encodeMessage([
-      [RESPONSE_HEADER.cluster_id, etcdClusterIdOf({ clusterId, longIds })],
-      [RESPONSE_HEADER.member_id, etcdMemberIdOf({ clusterId, longIds }, id)],
+      [RESPONSE_HEADER_FIELDS.cluster_id, etcdClusterIdOf({ clusterId, longIds })],
+      [RESPONSE_HEADER_FIELDS.member_id, etcdMemberIdOf({ clusterId, longIds }, id)],
     ]);
     this.#getTerm = term;
   }
 
   /** Returns the field `header` of a response. */
   encodeHeaderField(revision: Revision): Buffer {
-    return this.prependHeaderTo(revision, "");
+    return this.prependHeaderToFields(revision, "");
   }
 
   /**
@@ -65,7 +65,7 @@ export class ResponseHeaders {
   }
 
   /** Returns a response whose other fields are encoded already. */
-  prependHeaderTo(revision: Revision, fields: ByteString): Buffer {
+  prependHeaderToFields(revision: Revision, fields: ByteString): Buffer {
     writer.clear();
     if (fields !== "") writer.writeByteString(fields);
     return this.#prependHeader(revision);
@@ -73,8 +73,8 @@ export class ResponseHeaders {
 
   #prependHeader(revision: Revision): Buffer {
     const before = writer.byteLength;
-    writer.writeField(RESPONSE_HEADER.raft_term, this.#getTerm());
-    writer.writeField(RESPONSE_HEADER.revision, revision);
+    writer.writeField(RESPONSE_HEADER_FIELDS.raft_term, this.#getTerm());
+    writer.writeField(RESPONSE_HEADER_FIELDS.revision, revision);
     writer.writeBytes(this.#encodedIdFields);
     writer.prependFieldHeader(HEADER_FIELD, before);
     return writer.toBuffer(0);

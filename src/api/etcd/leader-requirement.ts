@@ -3,18 +3,21 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { Clock } from "../../base/clock.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 
-export interface LeaderContext {
+export interface LeaderRequirementContext {
   readonly clock: Clock;
   readonly hasLeader: () => boolean;
-  /** The minimum election timeout, used as the interval between leader checks if it exceeds MIN_CHECK_INTERVAL_MS. */
+  /** The minimum election timeout, used as the interval between leader checks if it exceeds MIN_LEADER_CHECK_INTERVAL_MS. */
   readonly electionTimeoutMs?: number;
 }
 
-const MIN_CHECK_INTERVAL_MS = 300;
+const MIN_LEADER_CHECK_INTERVAL_MS = 300;
 const MAX_CHECKS_WITHOUT_LEADER = 3;
 
 /** Throws GrpcError if the client requires a leader and there is none. */
-export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, call: ServerCall): void {
+export function checkHasLeaderIfRequired(
+  { hasLeader }: Pick<LeaderRequirementContext, "hasLeader">,
+  call: ServerCall,
+): void {
   if (requiresLeader(call) && !hasLeader()) throw etcdError("no leader");
 }
 
@@ -22,10 +25,13 @@ export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, cal
  * Monitors a long-lived call whose client requires a leader. Rejects with GrpcError at once if no leader is known.
  * Later, it rejects when there has been no leader for three election timeouts.
  */
-export async function rejectOnLeaderLoss(context: LeaderContext, call: ServerCall): Promise<never> {
-  checkLeader(context, call);
+export async function rejectOnLeaderLoss(
+  context: LeaderRequirementContext,
+  call: ServerCall,
+): Promise<never> {
+  checkHasLeaderIfRequired(context, call);
   return new Promise((_, reject) => {
-    const checkMs = Math.max(MIN_CHECK_INTERVAL_MS, context.electionTimeoutMs ?? 0);
+    const checkMs = Math.max(MIN_LEADER_CHECK_INTERVAL_MS, context.electionTimeoutMs ?? 0);
     let checksWithout = 0;
     const check = (): void => {
       if (call.isOver || !requiresLeader(call)) return;

@@ -1,9 +1,9 @@
 /** Runs large reads in short steps, so that they do not block the event loop. */
-import { DamagedValue } from "../../engine/kv/damaged-values.ts";
-import type { ClientPin } from "../../engine/watch/client-pin.ts";
+import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
+import type { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
 
 /**
@@ -13,7 +13,7 @@ import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
 const MIN_READ_RESERVATION_BYTES = 1024 * 1024;
 
 /** The memory charged for each unsent key version: the size of a reference to it. */
-const VERSION_REFERENCE_BYTES = 8;
+const BYTES_PER_UNSENT_KEY_VERSION = 8;
 
 const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
 
@@ -22,26 +22,26 @@ const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
  * versions that it currently references. Their memory is charged to the call.
  */
 export async function runStepsWithMemoryBudget<R>(
-  queue: TurnQueue,
+  queue: FairScheduler,
   call: ServerCall,
-  steps: Generator<number | DamagedValue | void, R, void>,
-  pin: ClientPin | null = null,
+  steps: Generator<number | DamagedValueError | void, R, void>,
+  pin: ExpiringRevisionPin | null = null,
 ): Promise<R> {
-  const next = (): IteratorResult<number | DamagedValue | void, R> => nextStep(call, steps, pin);
+  const next = (): IteratorResult<number | DamagedValueError | void, R> => runNextStep(call, steps, pin);
   for (let kept = 0; ;) {
     const step = queue.canRunNow ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
-    if (step.value instanceof DamagedValue) {
+    if (step.value instanceof DamagedValueError) {
       await waitForRepair(queue, call, steps, step.value);
       continue;
     }
-    if (step.value === undefined) call.record.yieldCount += 1;
+    if (step.value === undefined) call.record.timesYieldedToOtherCalls += 1;
     const keeps = step.value ?? Math.max(1, kept);
-    call.chargeMemory((keeps - kept) * VERSION_REFERENCE_BYTES);
+    call.chargeMemory((keeps - kept) * BYTES_PER_UNSENT_KEY_VERSION);
     kept = keeps;
     if (kept > 0)
       await call.memory.waitForResponseMemory(
-        Math.max(MIN_READ_RESERVATION_BYTES, kept * VERSION_REFERENCE_BYTES),
+        Math.max(MIN_READ_RESERVATION_BYTES, kept * BYTES_PER_UNSENT_KEY_VERSION),
       );
   }
 }
@@ -53,15 +53,15 @@ export async function runStepsWithMemoryBudget<R>(
  * Unlike `runStepsWithMemoryBudget`, this reserves no response memory, so it suits long-lived calls such as Lock.
  */
 export async function runStepsOnQueue<R>(
-  queue: TurnQueue,
+  queue: FairScheduler,
   call: (Pick<ServerCall, "isOver" | "connection"> & CallWithDeadline) | null,
   steps: Generator<unknown, R, void>,
-  pin: ClientPin | null = null,
+  pin: ExpiringRevisionPin | null = null,
 ): Promise<R> {
-  const next = (): IteratorResult<unknown, R> => nextStep(call, steps, pin);
+  const next = (): IteratorResult<unknown, R> => runNextStep(call, steps, pin);
   let step = next();
   while (step.done !== true) {
-    if (step.value instanceof DamagedValue) await waitForRepair(queue, call, steps, step.value);
+    if (step.value instanceof DamagedValueError) await waitForRepair(queue, call, steps, step.value);
     step = await queue.run(next, call?.connection);
   }
   return step.value;
@@ -71,18 +71,18 @@ type CallWithDeadline = Partial<Pick<ServerCall, "remainingMs">>;
 
 /** Waits until a damaged value can be read again. At the call's deadline, throws the error into the generator. */
 async function waitForRepair(
-  { clock }: TurnQueue,
+  { clock }: FairScheduler,
   call: CallWithDeadline | null,
   steps: Generator<unknown, unknown, void>,
-  damaged: DamagedValue,
+  damaged: DamagedValueError,
 ): Promise<void> {
   if (!(await waitForValueRepair(clock, call, damaged))) steps.throw(damageToGrpcError(damaged));
 }
 
-function nextStep<T, R>(
+function runNextStep<T, R>(
   call: Pick<ServerCall, "isOver"> | null,
   steps: Generator<T, R, void>,
-  pin: ClientPin | null,
+  pin: ExpiringRevisionPin | null,
 ): IteratorResult<T, R> {
   // Stop working for a call that has been cancelled.
   if (call?.isOver === true) return steps.throw(CANCELLED_ERROR);
@@ -99,7 +99,10 @@ const SLOW_READER_ERROR = new GrpcError(
 );
 
 /** Wraps a streamed message so that it fails if a chunk is requested after the pin has expired. */
-export function guardedByPin({ byteLength, chunks }: ChunkedMessage, pin: ClientPin): ChunkedMessage {
+export function guardedByPin(
+  { byteLength, chunks }: ChunkedMessage,
+  pin: ExpiringRevisionPin,
+): ChunkedMessage {
   function* checked(): Generator<Uint8Array> {
     if (!pin.isHeld) throw SLOW_READER_ERROR;
     for (const chunk of chunks) {

@@ -4,13 +4,13 @@
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { retryAfterRepair, type DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { retryAfterRepair, type DamagedValueError } from "../../engine/kv/damaged-values.ts";
 import {
   encodeResult,
-  versionListsIn,
-  responseOpBytes,
+  keyVersionListsIn,
+  encodedResponseOpSize,
   encodedResultSize,
-  keyValueFieldBytes,
+  keyValueFieldSize,
   writeResponseOp,
   writeKeyValueField,
 } from "../../engine/kv/txn/result-codec.ts";
@@ -19,23 +19,23 @@ import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { REQUEST_OP_FIELDS } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import {
-  DELETE_RANGE_RESPONSE,
+  DELETE_RANGE_RESPONSE_FIELDS,
   HEADER_FIELD,
-  PUT_RESPONSE,
-  RANGE_RESPONSE,
-  RESPONSE_HEADER,
-  TXN_RESPONSE,
+  PUT_RESPONSE_FIELDS,
+  RANGE_RESPONSE_FIELDS,
+  RESPONSE_HEADER_FIELDS,
+  TXN_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
-import { YIELD_CHUNK, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
-import { borrowBuffer, returnBuffer } from "../../net/grpc/spare-buffers.ts";
-import { AWAITING_REPAIR_CHUNK, awaitingRepairChunkOrThrow } from "./damaged-value.ts";
+import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
+import { borrowBuffer, returnBufferToPool } from "../../net/grpc/spare-buffers.ts";
+import { AWAITING_REPAIR_CHUNK, pauseChunkIfRepairingElseThrow } from "./damaged-value.ts";
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
 export const KEYS_PER_CHUNK = 1024;
 const CHUNK_BYTES = 256 * 1024;
 
 /** A chunk of at least this size is sent without being merged with others, which saves a copy. */
-const MIN_UNMERGED_CHUNK_BYTES = 8192;
+const MIN_CHUNK_BYTES_TO_SEND_ALONE = 8192;
 
 /** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
 export const MAX_EAGER_ENCODE_BYTES = 8192;
@@ -54,7 +54,7 @@ export function* buildResponseInSteps(
   header: Buffer,
   result: OperationResult,
   pace: WorkBudget,
-): Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void> {
+): Generator<number | DamagedValueError | void, Buffer | ChunkedMessage, void> {
   const count = returnedKeyCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // A response without key-value pairs is about as small as its request, so encode it at once.
@@ -64,9 +64,9 @@ export function* buildResponseInSteps(
     encodedResultSize(result, MAX_EAGER_ENCODE_BYTES) <= MAX_EAGER_ENCODE_BYTES
   )
     return yield* retryAfterRepair(encoded);
-  const lists = versionListsIn(result);
+  const lists = keyVersionListsIn(result);
   for (const list of lists) yield* list.materialize();
-  const body = yield* planResultMessage(result, pace);
+  const body = yield* resultToChunkedMessage(result, pace);
   // Fail on known corruption before sending anything, because some clients ignore a status that arrives mid-message.
   for (const list of lists) yield* retryAfterRepair(() => list.throwIfDamaged());
   const { byteLength, chunks } = concatMessages([singleChunkMessage(header), body]);
@@ -74,7 +74,7 @@ export function* buildResponseInSteps(
   const parts: Uint8Array[] = [];
   for (const chunk of chunks) {
     if (chunk === AWAITING_REPAIR_CHUNK) return yield* retryAfterRepair(encoded);
-    if (chunk === YIELD_CHUNK) yield count;
+    if (chunk === CHUNK_NOT_READY_YET) yield count;
     else parts.push(chunk);
   }
   return Buffer.concat(parts);
@@ -98,23 +98,23 @@ export function singleChunkMessage(bytes: Buffer): ChunkedMessage {
   return { byteLength: bytes.length, chunks: [bytes] };
 }
 
-function* planResultMessage(
+function* resultToChunkedMessage(
   result: OperationResult,
   pace: WorkBudget,
 ): Generator<number, ChunkedMessage, void> {
   if (result.kind === "range") {
     const rest = encodeResult({ ...result, versions: result.versions.slice(0, 0) });
     return concatMessages([
-      yield* planVersionListMessage(RANGE_RESPONSE.kvs, result.versions, pace),
+      yield* versionsToChunkedMessage(RANGE_RESPONSE_FIELDS.kvs, result.versions, pace),
       singleChunkMessage(rest),
     ]);
   }
   if (result.kind !== "transaction") {
     const rest = encodeResult({ ...result, former: result.former.slice(0, 0) });
-    const field = result.kind === "put" ? PUT_RESPONSE.prev_kv : DELETE_RANGE_RESPONSE.prev_kvs;
+    const field = result.kind === "put" ? PUT_RESPONSE_FIELDS.prev_kv : DELETE_RANGE_RESPONSE_FIELDS.prev_kvs;
     return concatMessages([
       singleChunkMessage(rest),
-      yield* planVersionListMessage(field, result.former, pace),
+      yield* versionsToChunkedMessage(field, result.former, pace),
     ]);
   }
   const parts = [singleChunkMessage(encodeResult({ ...result, results: [] }))];
@@ -124,21 +124,24 @@ function* planResultMessage(
     if (end > at) {
       const write: ItemEncoder = (out, position) =>
         writeResponseOp(out, results[position] as OperationResult, false);
-      parts.push({ byteLength, chunks: encodeChunks([{ start: at, end, bytes: byteLength }], write, pace) });
+      parts.push({
+        byteLength,
+        chunks: encodeChunks([{ startIndex: at, endIndex: end, bytes: byteLength }], write, pace),
+      });
       at = end - 1;
       continue;
     }
     const each = results[at] as OperationResult;
     const header = encodeMessage([
-      [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
+      [RESPONSE_HEADER_FIELDS.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
     const response = concatMessages([
       wrapInProtobufField(HEADER_FIELD, singleChunkMessage(header)),
-      yield* planResultMessage(each, pace),
+      yield* resultToChunkedMessage(each, pace),
     ]);
     parts.push(
       wrapInProtobufField(
-        TXN_RESPONSE.responses,
+        TXN_RESPONSE_FIELDS.responses,
         wrapInProtobufField(REQUEST_OP_FIELDS[each.kind], response),
       ),
     );
@@ -160,29 +163,30 @@ function findSmallResultBatch(
     const bytes =
       returnedKeyCount(result) > MAX_KEYS_WITHOUT_YIELD
         ? Infinity
-        : responseOpBytes(result, MAX_EAGER_ENCODE_BYTES);
+        : encodedResponseOpSize(result, MAX_EAGER_ENCODE_BYTES);
     if (bytes > MAX_EAGER_ENCODE_BYTES || byteLength > CHUNK_BYTES) break;
     byteLength += bytes;
   }
   return { end, byteLength };
 }
 
-function* planVersionListMessage(
+function* versionsToChunkedMessage(
   field: number,
   versions: VersionList,
   pace: WorkBudget,
 ): Generator<number, ChunkedMessage, void> {
-  const chunks: ListChunk[] = [];
+  const chunks: ChunkBounds[] = [];
   let byteLength = 0;
-  while ((chunks.at(-1)?.end ?? 0) < versions.length) {
-    const start = chunks.at(-1)?.end ?? 0;
-    const chunk = nextListChunk(versions, start);
+  while ((chunks.at(-1)?.endIndex ?? 0) < versions.length) {
+    const start = chunks.at(-1)?.endIndex ?? 0;
+    const chunk = nextChunkBounds(versions, start);
     chunks.push(chunk);
     byteLength += chunk.bytes;
-    if (chunk.end % KEYS_PER_STEP < chunk.end - start && chunk.end < versions.length) yield versions.length;
+    if (chunk.endIndex % KEYS_PER_STEP < chunk.endIndex - start && chunk.endIndex < versions.length)
+      yield versions.length;
   }
   const write: ItemEncoder = (out, at) =>
-    writeKeyValueField(out, field, versions.view(at), versions.includedFields);
+    writeKeyValueField(out, field, versions.keyVersionViewAt(at), versions.includedFields);
   return { byteLength, chunks: encodeChunks(chunks, write, versions.includedFields === "all" ? pace : null) };
 }
 
@@ -190,19 +194,19 @@ function* planVersionListMessage(
 type ItemEncoder = (out: MessageWriter, position: number) => void;
 
 /** A slice of a list that is encoded as one chunk. `end` is exclusive. */
-interface ListChunk {
-  readonly start: number;
-  readonly end: number;
+interface ChunkBounds {
+  readonly startIndex: number;
+  readonly endIndex: number;
   readonly bytes: number;
 }
 
-function nextListChunk(versions: VersionList, start: number): ListChunk {
+function nextChunkBounds(versions: VersionList, start: number): ChunkBounds {
   const limit = Math.min(versions.length, start + KEYS_PER_CHUNK);
   let end = start;
   let bytes = 0;
   while (end < limit && bytes < CHUNK_BYTES)
-    bytes += keyValueFieldBytes(versions.view(end++), versions.includedFields);
-  return { start, end, bytes };
+    bytes += keyValueFieldSize(versions.keyVersionViewAt(end++), versions.includedFields);
+  return { startIndex: start, endIndex: end, bytes };
 }
 
 /**
@@ -211,28 +215,28 @@ function nextListChunk(versions: VersionList, start: number): ListChunk {
  * work, and is null if no values are read.
  */
 function* encodeChunks(
-  chunks: readonly ListChunk[],
+  chunks: readonly ChunkBounds[],
   write: ItemEncoder,
   pace: WorkBudget | null,
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);
-  for (const { start, end, bytes } of chunks) {
-    const isReused = bytes >= MIN_UNMERGED_CHUNK_BYTES;
+  for (const { startIndex, endIndex, bytes } of chunks) {
+    const isReused = bytes >= MIN_CHUNK_BYTES_TO_SEND_ALONE;
     const buffer = isReused ? borrowBuffer(bytes) : Buffer.allocUnsafe(bytes);
-    out.redirectInto(buffer, bytes);
-    for (let left = end; left > start;) {
+    out.setOutputBuffer(buffer, bytes);
+    for (let left = endIndex; left > startIndex;) {
       const before = out.byteLength;
       try {
         write(out, left - 1);
         left -= 1;
       } catch (error) {
         out.truncateTo(before);
-        yield awaitingRepairChunkOrThrow(error);
+        yield pauseChunkIfRepairingElseThrow(error);
       }
-      if (pace?.shouldYield() === true) yield YIELD_CHUNK;
+      if (pace?.shouldYield() === true) yield CHUNK_NOT_READY_YET;
     }
     yield buffer.subarray(0, bytes);
-    if (isReused) returnBuffer(buffer);
+    if (isReused) returnBufferToPool(buffer);
   }
 }
 
@@ -248,11 +252,11 @@ function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const chunk of chunks) {
-    if (chunk === YIELD_CHUNK || chunk === AWAITING_REPAIR_CHUNK) {
+    if (chunk === CHUNK_NOT_READY_YET || chunk === AWAITING_REPAIR_CHUNK) {
       yield chunk;
       continue;
     }
-    const isLarge = chunk.length >= MIN_UNMERGED_CHUNK_BYTES;
+    const isLarge = chunk.length >= MIN_CHUNK_BYTES_TO_SEND_ALONE;
     if (!isLarge) {
       small.push(chunk);
       bytes += chunk.length;

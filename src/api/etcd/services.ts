@@ -1,8 +1,8 @@
 /** Assembles the gRPC services of etcd's API. Every member serves all of them, whether or not it is the leader. */
 import type { Authenticator } from "../../auth/identity.ts";
-import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
+import type { StoreCapacity } from "../../engine/node/maintenance/capacity.ts";
 import type { Clock } from "../../base/clock.ts";
 import { LeaseExpiryManager } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -11,39 +11,39 @@ import { historyService } from "../native/history-service.ts";
 import { limitService } from "../limits/limit-service.ts";
 import { QuotaGate } from "../limits/quota-gate.ts";
 import { QuotaUsage } from "../limits/quota-usage.ts";
-import { LimitTally } from "../limits/limit-tally.ts";
-import { sizesMethod } from "../native/sizes-service.ts";
+import { LimitViolationTracker } from "../limits/limit-tally.ts";
+import { createPrefixSizesMethod } from "../native/sizes-service.ts";
 import type { StreamActivityReporter } from "../load/finished-calls.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Authorizer } from "../../auth/rights.ts";
-import { alarmMethod } from "./cluster/alarm-service.ts";
+import { createAlarmMethod } from "./cluster/alarm-service.ts";
 import { authService } from "./auth/auth-service.ts";
 import { clusterChangeMethods } from "./cluster/cluster-changes.ts";
 import { clusterService } from "./cluster/cluster-service.ts";
 import { electionService } from "./locks/election-service.ts";
-import { CompactionHashes } from "./cluster/compaction-hashes.ts";
+import { CompactedRevisionHashes } from "./cluster/compaction-hashes.ts";
 import { hashService } from "./cluster/hash-service.ts";
-import { ResponseHeaders } from "./header.ts";
+import { ResponseHeaderEncoder } from "./header.ts";
 import { kvService } from "./kv/kv-service.ts";
 import { leaseService } from "./lease/lease-service.ts";
 import { lockService } from "./locks/lock-service.ts";
-import type { Passwords } from "../../auth/passwords.ts";
+import type { PasswordService } from "../../auth/passwords.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
-import { snapshotMethod } from "./cluster/snapshot-service.ts";
+import { createSnapshotMethod } from "./cluster/snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
-import { watchMethod } from "./watch/watch-service.ts";
+import { createWatchMethod } from "./watch/watch-service.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
-import type { Audit } from "../journal/audit.ts";
+import type { ClientActionAuditor } from "../journal/audit.ts";
 import { standbyService } from "../native/standby-service.ts";
 
 export interface EtcdServicesOptions {
   readonly node: Node;
   readonly machine: StateReader;
-  readonly capacity: Capacity;
+  readonly capacity: StoreCapacity;
   readonly members: Members;
   readonly log: Logger;
   /** How often idle watches get a progress notification. */
@@ -60,19 +60,19 @@ export interface EtcdServicesOptions {
   readonly leaseTimeSource?: Clock;
   /** The size of the slices in which WatchHub delivers changes. */
   readonly watchSliceBytes?: number;
-  readonly queue: TurnQueue;
+  readonly queue: FairScheduler;
   readonly finished?: StreamActivityReporter;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
   readonly authenticator: Authenticator;
-  readonly rights: Authorizer;
-  readonly audit: Audit;
+  readonly authorizer: Authorizer;
+  readonly audit: ClientActionAuditor;
   readonly tokens: Tokens;
-  readonly passwords: Passwords;
+  readonly passwords: PasswordService;
   /** Returns a cryptographically random string. */
   readonly newSecret: () => string;
   /** Resolves when this member has saved its current users and roles to disk. */
-  readonly waitUntilUsersSaved: () => Promise<void>;
+  readonly waitUntilUsersSavedToDisk: () => Promise<void>;
   /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
   readonly checkPeersCanAuthenticate: () => Promise<void>;
 }
@@ -80,21 +80,25 @@ export interface EtcdServicesOptions {
 export class EtcdServices {
   readonly methods: readonly ServedMethod[];
   readonly access: StoreAccess;
-  readonly hub: WatchHub;
-  readonly leaseExpiry: LeaseExpiryManager;
-  readonly limitTally: LimitTally;
+  readonly watchHub: WatchHub;
+  readonly leaseExpiryManager: LeaseExpiryManager;
+  readonly limitViolationTracker: LimitViolationTracker;
 
   constructor(options: EtcdServicesOptions) {
-    const { node, machine, capacity, members, routing, clock, queue, rights } = options;
-    const { clusterId, longIds } = members.clusterIds;
-    const headers = new ResponseHeaders(clusterId, node.status().id, () => node.currentTerm, longIds);
+    const { node, machine, capacity, members, routing, clock, queue, authorizer } = options;
+    const { clusterId, longIds } = members.clusterIdentity;
+    const headers = new ResponseHeaderEncoder(clusterId, node.status().id, () => node.currentTerm, longIds);
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
-    node.observe({ isWatched: () => hub.metricCounts.inStep > 0 });
+    node.addObserver({ isWatched: () => hub.metricCounts.inStep > 0 });
     const leaseClock = new LeaseExpiryManager(node, machine, options.leaseTimeSource ?? clock);
-    this.limitTally = new LimitTally(() => machine.clusterInfo.limits, options.log, clock);
-    const access = new StoreAccess(node, machine, routing, headers, clock, rights, capacity);
+    this.limitViolationTracker = new LimitViolationTracker(
+      () => machine.clusterInfo.limits,
+      options.log,
+      clock,
+    );
+    const access = new StoreAccess(node, machine, routing, headers, clock, authorizer, capacity);
     const quotaUsage = new QuotaUsage(machine);
-    node.observe({
+    node.addObserver({
       afterTurn: () => quotaUsage.runScanStep() && node.wake(),
       halted: () => quotaUsage.stop(),
     });
@@ -102,22 +106,30 @@ export class EtcdServices {
       node,
       machine,
       usage: quotaUsage,
-      tally: this.limitTally,
+      limitViolationTracker: this.limitViolationTracker,
     });
-    const hashes = new CompactionHashes(machine, queue);
+    const hashes = new CompactedRevisionHashes(machine, queue);
     // Compute no hashes during log replay after a restart, which can repeat many compactions.
     machine.onBeforeCompaction = (revision, isOfClient) =>
       hashes.saveHashBeforeCompaction(revision, isOfClient && node.hasCaughtUpAfterRestart);
-    node.observe({ halted: () => hashes.stop() });
+    node.addObserver({ halted: () => hashes.stop() });
     const hasLeader = (): boolean => node.status().leaderId !== null;
-    const context = { ...options, hasLeader, access, headers, hub, leaseExpiry: leaseClock, clusterId };
+    const context = {
+      ...options,
+      hasLeader,
+      access,
+      headerEncoder: headers,
+      watchHub: hub,
+      leaseExpiryManager: leaseClock,
+      clusterId,
+    };
     options.addAppliedListener(() => {
-      rights.onEntriesApplied();
+      authorizer.onEntriesApplied();
       hub.onEntriesApplied();
     });
     this.access = access;
-    this.hub = hub;
-    this.leaseExpiry = leaseClock;
+    this.watchHub = hub;
+    this.leaseExpiryManager = leaseClock;
     this.methods = [
       ...kvService(context),
       ...leaseService(context),
@@ -125,23 +137,23 @@ export class EtcdServices {
       ...electionService(context),
       ...clusterService(context),
       ...clusterChangeMethods(context),
-      alarmMethod(context),
-      snapshotMethod(context),
+      createAlarmMethod(context),
+      createSnapshotMethod(context),
       ...hashService(context, node.hasher, hashes),
       ...authService(context),
-      ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
+      ...limitService({ ...context, limitViolationTracker: this.limitViolationTracker, quotaUsage }),
       ...historyService(context, options.timeOfDay),
-      sizesMethod(context),
+      createPrefixSizesMethod(context),
       ...standbyService(context),
-      [RPC.Watch.Watch.path, watchMethod(context)],
+      [RPC.Watch.Watch.path, createWatchMethod(context)],
     ];
   }
 
   start(): void {
-    this.leaseExpiry.start();
+    this.leaseExpiryManager.start();
   }
 
   stop(): void {
-    this.leaseExpiry.stop();
+    this.leaseExpiryManager.stop();
   }
 }

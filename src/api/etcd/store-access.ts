@@ -3,11 +3,15 @@
  * that received the call builds the response.
  */
 import { unreachable } from "../../base/assert.ts";
-import type { CallSource as Origin, RequiredPermissions, Authorizer } from "../../auth/rights.ts";
+import type {
+  RemoteOrInternalCall as Origin,
+  GetRequiredPermissions,
+  Authorizer,
+} from "../../auth/rights.ts";
 import { ZeroCopyPut } from "../../engine/kv/commands/command-codec.ts";
-import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
+import type { Command, CommandContent, RetryIds } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
-import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
+import type { StoreCapacity } from "../../engine/node/maintenance/capacity.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { ReadReadiness } from "../../engine/node/linearizable-reads.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -21,14 +25,14 @@ import {
   NOT_PROPOSED_ERROR,
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
-import type { LeaderRequestHandler, UrgentRequestHooks } from "../../routing/forward-handler.ts";
+import type { AskLeaderHandler, HooksBeforeWaitingForApply } from "../../routing/forward-handler.ts";
 import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
-import type { LeaderRequestCaller } from "../../routing/leader-request-routing.ts";
+import type { AskLeaderOptions } from "../../routing/leader-request-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../routing/write-routing.ts";
-import type { ResponseHeaders } from "./header.ts";
+import type { ResponseHeaderEncoder } from "./header.ts";
 import { waitForRestartCatchUp } from "./resumed.ts";
-import { writeResult } from "../../engine/kv/txn/result-codec.ts";
+import { writeResponseFields } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
@@ -51,22 +55,22 @@ export class StoreAccess {
   readonly #machine: Pick<StateReader, "mayHaveEvictedCall">;
   readonly #routing: Routing;
   readonly #clock: Clock;
-  readonly #headers: ResponseHeaders;
+  readonly #headerEncoder: ResponseHeaderEncoder;
   readonly #authorizer: Authorizer;
-  readonly #capacity: Capacity | null;
+  readonly #capacity: StoreCapacity | null;
 
   constructor(
     node: Node,
     machine: Pick<StateReader, "mayHaveEvictedCall">,
     routing: Routing,
-    headers: ResponseHeaders,
+    headers: ResponseHeaderEncoder,
     clock: Clock,
     rights: Authorizer,
-    capacity: Capacity | null = null,
+    capacity: StoreCapacity | null = null,
   ) {
     this.#capacity = capacity;
     this.#authorizer = rights;
-    this.#headers = headers;
+    this.#headerEncoder = headers;
     this.#routing = routing;
     this.#node = node;
     this.#machine = machine;
@@ -77,12 +81,12 @@ export class StoreAccess {
    * Waits until this member has applied all previously acknowledged writes, then checks the caller's permissions.
    * Rejects with GrpcError.
    */
-  prepareLinearizableRead(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
+  prepareLinearizableRead(call: StoreCaller, needs: GetRequiredPermissions): Promise<void> {
     return this.runLinearizableRead(call, needs, () => {});
   }
 
   /** Waits for a linearizable read, checks the caller's permissions for `keys`, then runs `handle`. */
-  authorizeThenRun<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
+  catchUpAuthorizeAndRun<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
     return this.runLinearizableRead(call, this.#authorizer.permissionsForKeys(keys), handle);
   }
 
@@ -92,7 +96,7 @@ export class StoreAccess {
    */
   runLinearizableRead<R>(
     call: StoreCaller,
-    needs: RequiredPermissions,
+    needs: GetRequiredPermissions,
     read: () => R | Promise<R>,
     deadlineMs = this.#beginWaitAndGetDeadline(call),
     attempt: Promise<ReadReadiness> = this.#node.awaitLinearizableRead(),
@@ -116,8 +120,8 @@ export class StoreAccess {
   }
 
   /** Resolves when a serializable (possibly stale) read may be served. Rejects if the caller lacks a permission. */
-  async prepareSerializableRead(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
-    if (this.#authorizer.isCatchingUp) return this.prepareLinearizableRead(call, needs);
+  async prepareSerializableRead(call: StoreCaller, needs: GetRequiredPermissions): Promise<void> {
+    if (this.#authorizer.isMemberCatchingUp) return this.prepareLinearizableRead(call, needs);
     if (!this.#node.hasCaughtUpAfterRestart) await this.waitForRestartCatchUp(call);
     call.record.raftWaitEndedAtMs = this.#clock.nowMs();
     call.record.raftWaitBeganAtMs ||= call.record.raftWaitEndedAtMs;
@@ -139,15 +143,15 @@ export class StoreAccess {
    */
   registerLeaderHandler(
     path: string,
-    answerer: LeaderRequestHandler,
+    answerer: AskLeaderHandler,
     {
       isChange = false,
       urgency = null,
-    }: { readonly isChange?: boolean; readonly urgency?: UrgentRequestHooks | null } = {},
-  ): (call: StoreCaller, request: Buffer, needs: RequiredPermissions) => Promise<Buffer> {
+    }: { readonly isChange?: boolean; readonly urgency?: HooksBeforeWaitingForApply | null } = {},
+  ): (call: StoreCaller, request: Buffer, needs: GetRequiredPermissions) => Promise<Buffer> {
     this.#routing.forwardHandler.registerHandler(path, answerer, urgency);
     return async (call, request, needs) => {
-      const asker: LeaderRequestCaller = {
+      const asker: AskLeaderOptions = {
         deadlineMs: this.#beginWaitAndGetDeadline(call),
         changesState: isChange,
         hasPermission: () => this.#authorizer.allows(call, needs),
@@ -158,7 +162,7 @@ export class StoreAccess {
       for (let mustCatchUp = this.#authorizer.isAuthEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.prepareLinearizableRead(call, needs);
         const named = isChange ? { ...asker, author: this.#authorizer.authorOf(call) } : asker;
-        const outcome = await this.#routing.leaderRequests.ask(path, request, named);
+        const outcome = await this.#routing.askLeaderRouting.askLeader(path, request, named);
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
         if (outcome instanceof GrpcError) throw outcome;
@@ -185,8 +189,8 @@ export class StoreAccess {
    */
   async write(call: StoreCaller, content: CommandContent): Promise<Buffer> {
     return this.writeAndRespond(call, content, ({ revision, response }, long) =>
-      this.#headers.encodeResponseWithWriter(revision, (out) =>
-        long === undefined ? out.writeByteString(response) : writeResult(out, long),
+      this.#headerEncoder.encodeResponseWithWriter(revision, (out) =>
+        long === undefined ? out.writeByteString(response) : writeResponseFields(out, long),
       ),
     );
   }
@@ -202,13 +206,13 @@ export class StoreAccess {
     content: CommandContent,
     respond: (answer: CachedResponse, long: OperationResult | undefined) => R | Promise<R>,
   ): Promise<R> {
-    const { retryIds, retryIdOwner, revisionBeforeFirstTry } = suppliedRetryIdsOf(call);
+    const { retryIds, userOwningRetryIds, revisionBeforeFirstTry } = suppliedRetryIdsOf(call);
     const command: Command =
       content instanceof ZeroCopyPut
         ? new ZeroCopyPut(content.key, content.valueBytes, null, retryIds)
         : ({ ...content, request: null, routed: retryIds } as Command);
     const use: OutcomeHandler<R> = (outcome) => {
-      if (outcome.kind !== "done") throw writeOutcomeToError(outcome);
+      if (outcome.kind !== "done") throw errorForWriteOutcome(outcome);
       const { result } = outcome;
       return respond(responseOrThrow(result), result.kind === "applied" ? result.long : undefined);
     };
@@ -217,7 +221,7 @@ export class StoreAccess {
       command,
       requiredPermissions: this.#authorizer.permissionsForCommand(command),
       needsLeadership: false,
-      retryIdOwner: retryIdOwner,
+      userOwningRetryIds,
       handleOutcome: use,
     };
     return retryIds === null || revisionBeforeFirstTry === null
@@ -229,14 +233,14 @@ export class StoreAccess {
    * Routes a write to the leader and resolves to the raw outcome, for APIs other than etcd's. Rejects with GrpcError
    * only if nothing was proposed. See `WriteCaller.needsLeadership` for the last parameter.
    */
-  routeWrite(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
+  routeWrite(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<AuthorizedWriteOutcome> {
     const needs = this.#authorizer.permissionsForCommand(command);
     return this.#routeWithSpaceCheck({
       call,
       command,
       requiredPermissions: needs,
       needsLeadership,
-      retryIdOwner: "",
+      userOwningRetryIds: "",
       handleOutcome: (outcome) => outcome,
     });
   }
@@ -245,7 +249,7 @@ export class StoreAccess {
    * Routes a write that the client has retried. Rejects if the result of the first attempt may have been evicted from
    * the client's session, because the write could then be applied twice.
    */
-  #routeRetry<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
+  #routeRetry<R>(write: ClientWrite<R>, routed: RetryIds, sinceRevision: number): Promise<R> {
     return this.runLinearizableRead(write.call, write.requiredPermissions, () => {
       if (this.#machine.mayHaveEvictedCall(routed, sinceRevision)) throw ANSWER_LOST_ERROR;
       return this.#routeWithSpaceCheck(write);
@@ -254,7 +258,7 @@ export class StoreAccess {
 
   #routeWithSpaceCheck<R>(write: ClientWrite<R>): Promise<R> {
     const capacity = this.#capacity;
-    return capacity === null || capacity.limitExceededBy(write.command) === null
+    return capacity === null || capacity.limitThatCommandWouldExceed(write.command) === null
       ? this.#write(write)
       : this.#writeIfSpace(write, capacity);
   }
@@ -279,7 +283,7 @@ export class StoreAccess {
   }
 
   #attemptWrite<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
-    return this.#routing.writes
+    return this.#routing.writeRouting
       .write(write.command, new WriteAttempt(write, deadlineMs, this.#authorizer))
       .then((outcome) => {
         write.call.record.raftWaitEndedAtMs = this.#clock.nowMs();
@@ -289,18 +293,18 @@ export class StoreAccess {
       });
   }
 
-  async #writeIfSpace<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
+  async #writeIfSpace<R>(write: ClientWrite<R>, capacity: StoreCapacity): Promise<R> {
     // Catch up with the leader first, because the space check needs the current keys and compactions. Check permissions
     // first too, because the result of the space check can reveal whether a key exists.
     await this.prepareLinearizableRead(write.call, write.requiredPermissions);
-    const refusal = await capacity.refusalForSpace(write.command);
+    const refusal = await capacity.freeSpaceOrRefuse(write.command);
     if (refusal === null) return this.#write(write);
     if (refusal === "quota") throw etcdError("mvcc: database space exceeded");
     throw grpcErrorWithReason("other", STATUS.resourceExhausted, `etcdserver: ${refusal.message}`);
   }
 
   /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */
-  async waitForSave(saving: Promise<void>): Promise<void> {
+  async awaitDiskWriteWithTimeout(saving: Promise<void>): Promise<void> {
     const late = Promise.withResolvers<never>();
     const timer = this.#clock.setTimer(REQUEST_TIMEOUT_MS, () => late.reject(etcdError("request timed out")));
     await Promise.race([saving, late.promise]).finally(() => timer.cancel());
@@ -315,17 +319,17 @@ export class StoreAccess {
   }
 }
 
-export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
+export type AuthorizedWriteOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 
-type OutcomeHandler<R> = (outcome: RoutedOutcome) => R | Promise<R>;
+type OutcomeHandler<R> = (outcome: AuthorizedWriteOutcome) => R | Promise<R>;
 
 interface ClientWrite<R> {
   readonly call: StoreCaller;
   readonly command: Command;
-  readonly requiredPermissions: RequiredPermissions;
+  readonly requiredPermissions: GetRequiredPermissions;
   readonly needsLeadership: boolean;
   /** The only user who may use the write's retry ids, or "" for any user. */
-  readonly retryIdOwner: ByteString;
+  readonly userOwningRetryIds: ByteString;
   readonly handleOutcome: OutcomeHandler<R>;
 }
 
@@ -335,13 +339,13 @@ class WriteAttempt<R> implements WriteCaller {
   readonly caller: StoreCaller;
   readonly deadlineMs: number;
   readonly needsLeadership: boolean;
-  readonly #write: ClientWrite<R>;
+  readonly #clientWrite: ClientWrite<R>;
   readonly #authorizer: Authorizer;
   readonly #user: string;
 
   constructor(write: ClientWrite<R>, deadlineMs: number, rights: Authorizer) {
     const { call } = write;
-    this.#write = write;
+    this.#clientWrite = write;
     this.#authorizer = rights;
     this.#user = rights.userOf(call);
     this.author = call.author ?? rights.authorOf(call, this.#user);
@@ -351,21 +355,23 @@ class WriteAttempt<R> implements WriteCaller {
   }
 
   hasPermission(): boolean {
-    const { call, command, requiredPermissions } = this.#write;
+    const { call, command, requiredPermissions } = this.#clientWrite;
     const rights = this.#authorizer;
     return (
-      mayUseRetryIds(this.#write, this.#user, rights) &&
+      mayUseRetryIds(this.#clientWrite, this.#user, rights) &&
       rights.allows(call, requiredPermissions) &&
-      (command.kind === "auth" || rights.isSameUser(call, this.#user))
+      (command.kind === "auth" || rights.isCallerUnchanged(call, this.#user))
     );
   }
 }
 
 function mayUseRetryIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
-  return write.retryIdOwner === "" || write.retryIdOwner === user || !rights.isAuthEnabled;
+  return write.userOwningRetryIds === "" || write.userOwningRetryIds === user || !rights.isAuthEnabled;
 }
 
-function writeOutcomeToError(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
+function errorForWriteOutcome(
+  outcome: Exclude<AuthorizedWriteOutcome, { readonly kind: "done" }>,
+): GrpcError {
   switch (outcome.kind) {
     case "unknown":
       // Return a timeout instead of ANSWER_LOST_ERROR, because a frontend can still learn the outcome by retrying with the

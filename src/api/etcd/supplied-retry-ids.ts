@@ -8,13 +8,13 @@ import { RETRY_IDS_HEADER, parseRetryIdsHeader } from "../../net/wire/client-cal
 import { ROUTED_CALL_HEADER, parseCallIds } from "../../routing/call-ids.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { RoutedCall } from "../../engine/kv/commands/command.ts";
+import type { RetryIds } from "../../engine/kv/commands/command.ts";
 import { raftKvErrorOrRethrow } from "../../base/errors.ts";
 
-export interface SuppliedRetryIds {
-  readonly retryIds: RoutedCall | null;
+export interface CallerSuppliedRetryIds {
+  readonly retryIds: RetryIds | null;
   /** The only user who may use these ids, or "" for any user. */
-  readonly retryIdOwner: ByteString;
+  readonly userOwningRetryIds: ByteString;
   /**
    * A store revision from before the write's first attempt, or null if no earlier attempt can have taken effect. The
    * member uses it to check whether the first attempt's result may already have been evicted from the session.
@@ -22,20 +22,24 @@ export interface SuppliedRetryIds {
   readonly revisionBeforeFirstTry: number | null;
 }
 
-const NO_RETRY_IDS: SuppliedRetryIds = { retryIds: null, retryIdOwner: "", revisionBeforeFirstTry: null };
+const NO_RETRY_IDS: CallerSuppliedRetryIds = {
+  retryIds: null,
+  userOwningRetryIds: "",
+  revisionBeforeFirstTry: null,
+};
 
 /** Caches the last session id. A client's calls tend to arrive together, so this avoids most hashing. */
 let lastParsedSession = { name: "", routerId: 0, user: "" };
 
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
-export function suppliedRetryIdsOf(call: { header(name: string): string | null }): SuppliedRetryIds {
+export function suppliedRetryIdsOf(call: { header(name: string): string | null }): CallerSuppliedRetryIds {
   const clientHeader = call.header(RETRY_IDS_HEADER);
   const frontendHeader = call.header(ROUTED_CALL_HEADER);
   try {
     if (clientHeader !== null) return parseClientRetryIds(clientHeader);
     return frontendHeader === null
       ? NO_RETRY_IDS
-      : { retryIds: parseCallIds(frontendHeader), retryIdOwner: "", revisionBeforeFirstTry: null };
+      : { retryIds: parseCallIds(frontendHeader), userOwningRetryIds: "", revisionBeforeFirstTry: null };
   } catch (error) {
     throw new GrpcError(STATUS.invalidArgument, raftKvErrorOrRethrow(error).message);
   }
@@ -45,7 +49,7 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
  * Parses a client's retry ids. The session id depends only on the metadata, not on the authenticated user, so a member
  * that has not yet applied AuthEnable derives the same id.
  */
-function parseClientRetryIds(text: string): SuppliedRetryIds {
+function parseClientRetryIds(text: string): CallerSuppliedRetryIds {
   const { secret, user, callNumber, oldestPendingCall, sinceRevision } = parseRetryIdsHeader(text);
   const name = secret + user;
   if (lastParsedSession.name !== name) {
@@ -58,7 +62,7 @@ function parseClientRetryIds(text: string): SuppliedRetryIds {
   }
   return {
     retryIds: { routerId: lastParsedSession.routerId, routerCall: callNumber, pending: oldestPendingCall },
-    retryIdOwner: lastParsedSession.user,
+    userOwningRetryIds: lastParsedSession.user,
     revisionBeforeFirstTry: sinceRevision,
   };
 }

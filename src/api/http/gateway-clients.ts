@@ -5,7 +5,7 @@
  */
 import { GrpcClient } from "../../net/grpc/client/client.ts";
 import { createMemorySocketPair } from "../../net/grpc/memory-socket.ts";
-import type { TurnClock } from "../../net/grpc/server/turn-queue.ts";
+import type { EventLoopClock } from "../../net/grpc/server/turn-queue.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 
 /** The flow-control window: how many unread response bytes the server may send. */
@@ -38,7 +38,7 @@ export interface PooledClient {
 export function acquireGatewayClient(
   origin: ByteStream,
   serve: (connection: ByteStream) => void,
-  clock: TurnClock,
+  clock: EventLoopClock,
 ): PooledClient {
   const spare = idleClients.get(origin);
   const client = spare?.client ?? newClient(origin, serve);
@@ -53,7 +53,7 @@ export function acquireGatewayClient(
   return { client, release };
 }
 
-function returnToPool(origin: ByteStream, client: GrpcClient, clock: TurnClock): void {
+function returnToPool(origin: ByteStream, client: GrpcClient, clock: EventLoopClock): void {
   const forget = (): void => {
     timer.cancel();
     origin.off("close", drop);

@@ -1,11 +1,11 @@
 /** The HTTP endpoints that every port serves, as in etcd: health probes, metrics, the version and the JSON gateway. */
 import type { HttpHandler } from "../../net/grpc/http1/http1.ts";
-import { droppedLogLines } from "../../base/observability/logger.ts";
+import { droppedLogLineCount } from "../../base/observability/logger.ts";
 import {
   counter,
   gauge,
   metricsResponse,
-  processMetrics,
+  collectProcessMetrics,
   type Metric,
 } from "../../base/observability/metrics.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -23,7 +23,7 @@ import {
 } from "./other-sites.ts";
 import {
   plainTextResponse,
-  probeMetrics,
+  collectHealthProbeMetrics,
   probeHandlersByPath,
   type ProbeHandler,
   type HealthSource,
@@ -66,16 +66,20 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
 }
 
 function overloadMetrics(): readonly Metric[] {
-  const { count, max, refusedConnectionCount } = sharedConnectionLimit();
+  const { openCountWithinLimit, max, refusedConnectionCount } = sharedConnectionLimit();
   return [
-    gauge("raftkv_connections", "The open connections of all ports.", count),
+    gauge("raftkv_connections", "The open connections of all ports.", openCountWithinLimit),
     gauge("raftkv_connections_limit", "The connections that all ports together serve.", max),
     counter(
       "raftkv_connections_refused_total",
       "Connections and calls refused at that limit.",
       refusedConnectionCount,
     ),
-    counter("raftkv_log_lines_dropped_total", "Log lines that their output did not take.", droppedLogLines()),
+    counter(
+      "raftkv_log_lines_dropped_total",
+      "Log lines that their output did not take.",
+      droppedLogLineCount(),
+    ),
   ];
 }
 
@@ -86,7 +90,13 @@ function createHttpRouter(options: HttpServiceOptions): HttpHandler {
     ...probeHandlersByPath(options),
     [
       "/metrics",
-      () => metricsResponse([...processMetrics(), ...overloadMetrics(), ...probeMetrics(), ...metrics()]),
+      () =>
+        metricsResponse([
+          ...collectProcessMetrics(),
+          ...overloadMetrics(),
+          ...collectHealthProbeMetrics(),
+          ...metrics(),
+        ]),
     ],
     ["/version", () => Response.json(versions)],
   ]);

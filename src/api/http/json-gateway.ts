@@ -8,7 +8,7 @@
  * in base64, 64-bit integers are strings, and default values are omitted.
  */
 import type protobuf from "protobufjs";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
 import {
@@ -19,7 +19,7 @@ import {
 import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, isDataLoss, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
-import { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
@@ -28,7 +28,7 @@ import { JsonResponseConverter } from "./json-response.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
-const METHOD_BY_PATH: ReadonlyMap<string, string> = new Map(
+const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
   [...METHODS].flatMap(([path, { json = [] }]) =>
     json.map((each) => [`/v3/${each}`, path.slice(1)] as const),
   ),
@@ -70,13 +70,13 @@ const MAX_UNSPLIT_LINE_BYTES = 8 * 1024 * 1024;
  * Spreads JSON decoding and encoding over event loop turns. Sixteen large requests at once could otherwise delay
  * heartbeats and cause an election.
  */
-const turnQueue = new TurnQueue();
+const jsonConversionQueue = new FairScheduler();
 
 /** A call whose response may be large reserves this much of `responseMemory`, until the response's first chunk is encoded. */
-const RESERVED_RESPONSE_BYTES = 1024 * 1024;
+const BYTES_RESERVED_PER_LARGE_RESPONSE = 1024 * 1024;
 const responseMemory = new MemorySemaphore({
-  totalBytes: 64 * RESERVED_RESPONSE_BYTES,
-  perClientBytes: 32 * RESERVED_RESPONSE_BYTES,
+  totalBytes: 64 * BYTES_RESERVED_PER_LARGE_RESPONSE,
+  perClientBytes: 32 * BYTES_RESERVED_PER_LARGE_RESPONSE,
   reservationTimeoutMs: 1000,
 });
 const memoryBudgetByConnection = new WeakMap<ByteStream, ClientMemoryQuota>();
@@ -92,7 +92,9 @@ const WEBSOCKET_UNSUPPORTED_ERROR = new GrpcError(
 /** Returns the gateway's HTTP handler. `serve` attaches an in-memory connection to this process's gRPC server. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
-    const method = METHOD_BY_PATH.get(request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"));
+    const method = GRPC_METHOD_BY_HTTP_PATH.get(
+      request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"),
+    );
     if (method === undefined) return jsonErrorResponse(new GrpcError(STATUS.notFound, "Not Found"));
     if (request.header("upgrade")?.toLowerCase() === "websocket")
       return jsonErrorResponse(WEBSOCKET_UNSUPPORTED_ERROR);
@@ -116,7 +118,7 @@ async function reserveResponseMemory({ connection }: HttpRequest): Promise<Memor
   const share = memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemory);
   memoryBudgetByConnection.set(connection, share);
   const granted = Promise.withResolvers<void>();
-  const claim = share.reserve(RESERVED_RESPONSE_BYTES, granted.resolve);
+  const claim = share.reserve(BYTES_RESERVED_PER_LARGE_RESPONSE, granted.resolve);
   if (!claim.isGranted) await granted.promise;
   return claim;
 }
@@ -129,18 +131,18 @@ async function callGrpcMethod(
 ): Promise<Response> {
   const method = methodDefinitionCache.getOrInsertComputed(name, lookUpMethodDefinition);
   const { requestStream, responseStream } = method;
-  const requests = await runOnTurnQueue(request, () => encodeGrpcRequests(method, request.body));
+  const requests = await runOnScheduler(request, () => encodeGrpcRequests(method, request.body));
   throwIfDisconnected(request);
-  const type = defined(method.resolvedResponseType, "the method has a response");
+  const type = requireDefined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
-  const { client, release } = acquireGatewayClient(request.connection, serve, turnQueue.clock);
+  const { client, release } = acquireGatewayClient(request.connection, serve, jsonConversionQueue.clock);
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
   const responses = new JsonResponseConverter(type, form, {
     startCall: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
-    accountBufferedBytes: request.chargeMemory,
+    adjustBufferedBytes: request.chargeMemory,
     onDelayed,
-    runOnTurnQueue: (work) => runOnTurnQueue(request, work),
+    runOnScheduler: (work) => runOnScheduler(request, work),
   });
   const close = (): void => {
     request.exchange.off("close", close);
@@ -172,12 +174,12 @@ async function callGrpcMethod(
   return new Response(first, { headers });
 }
 
-async function runOnTurnQueue<R>(request: HttpRequest, work: () => R): Promise<R> {
+async function runOnScheduler<R>(request: HttpRequest, work: () => R): Promise<R> {
   const checked = (): R => {
     throwIfDisconnected(request);
     return work();
   };
-  return turnQueue.canRunNow ? checked() : turnQueue.run(checked, request.connection);
+  return jsonConversionQueue.canRunNow ? checked() : jsonConversionQueue.run(checked, request.connection);
 }
 
 function throwIfDisconnected({ exchange }: HttpRequest): void {
@@ -189,7 +191,7 @@ class JsonResponseBody {
   readonly cancel: () => void;
   readonly #converter: JsonResponseConverter;
   readonly #isStream: boolean;
-  readonly #accountBufferedBytes: (bytes: number) => void;
+  readonly #adjustBufferedBytes: (bytes: number) => void;
   #firstChunk: Buffer | null = null;
   /** Whether a response message has been sent only in part. */
   #isMidMessage = false;
@@ -197,7 +199,7 @@ class JsonResponseBody {
    * Set after a DATA_LOSS error has been written into the body. Status 200 has already been sent by then, so the next
    * `pull` aborts the transfer to signal the failure.
    */
-  #dataLossError: GrpcError | null = null;
+  #dataLossErrorSentInBody: GrpcError | null = null;
 
   constructor(
     responses: JsonResponseConverter,
@@ -207,7 +209,7 @@ class JsonResponseBody {
   ) {
     this.#converter = responses;
     this.#isStream = isStream;
-    this.#accountBufferedBytes = hold;
+    this.#adjustBufferedBytes = hold;
     this.cancel = cancel;
   }
 
@@ -217,7 +219,7 @@ class JsonResponseBody {
   }
 
   async pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
-    if (this.#dataLossError !== null) throw this.#dataLossError;
+    if (this.#dataLossErrorSentInBody !== null) throw this.#dataLossErrorSentInBody;
     try {
       const chunk = this.#firstChunk ?? (await this.#readNextChunk());
       this.#firstChunk = null;
@@ -226,7 +228,7 @@ class JsonResponseBody {
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       if (this.#isMidMessage && isDataLoss(error)) {
-        this.#dataLossError = error;
+        this.#dataLossErrorSentInBody = error;
         return controller.enqueue(Buffer.from(`\n${errorLine(error)}`));
       }
       if (this.#isMidMessage || !this.#isStream) throw error;
@@ -248,7 +250,7 @@ class JsonResponseBody {
           this.cancel();
           return null;
         }
-        this.#accountBufferedBytes(chunk.length);
+        this.#adjustBufferedBytes(chunk.length);
         length += chunk.length;
         parts.push(chunk);
       } while (responses.isMidMessage && length < maxLength);
@@ -256,7 +258,7 @@ class JsonResponseBody {
       this.cancel();
       throw error;
     } finally {
-      this.#accountBufferedBytes(-length);
+      this.#adjustBufferedBytes(-length);
     }
     const wasCut = this.#isMidMessage;
     this.#isMidMessage = responses.isMidMessage;
@@ -282,7 +284,7 @@ function encodeGrpcRequests(
   body: Buffer,
 ): Buffer {
   try {
-    const messages = jsonToProtobuf(defined(resolvedRequestType, `${name} has no request`), body);
+    const messages = jsonToProtobuf(requireDefined(resolvedRequestType, `${name} has no request`), body);
     if (messages.length > 1 && requestStream !== true)
       throw new GrpcError(
         STATUS.invalidArgument,

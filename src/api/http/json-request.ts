@@ -4,7 +4,7 @@
  */
 import { isUtf8 } from "node:buffer";
 import protobuf from "protobufjs";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { integerTag } from "../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { invalidArgumentError } from "../../base/received.ts";
@@ -24,7 +24,7 @@ const MAX_UINT64_DIGITS = 20;
 const MAX_NUMBER_LENGTH = 100;
 const NUMBER_PATTERN = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
-const fieldsByName = new Map<protobuf.Type, Map<string, protobuf.Field>>();
+const fieldsByTypeAndName = new Map<protobuf.Type, Map<string, protobuf.Field>>();
 
 const writer = new MessageWriter();
 
@@ -61,24 +61,24 @@ function writeMessage(type: protobuf.Type, json: Json, path: string): void {
         throw invalidArgumentError(`${fieldPath} cannot be given together with ${other}`);
       chosen.set(field.partOf, name);
     }
-    if (field.repeated) writeList(field, value, fieldPath);
+    if (field.repeated) writeRepeatedField(field, value, fieldPath);
     else writeValue(field, value, fieldPath);
   }
 }
 
 /** Accepts both names of each field: "range_end" and "rangeEnd". */
 function findFieldByName(type: protobuf.Type, name: string): protobuf.Field | undefined {
-  let fields = fieldsByName.get(type);
+  let fields = fieldsByTypeAndName.get(type);
   if (fields === undefined) {
     fields = new Map();
     for (const field of type.fieldsArray)
       fields.set(field.name, field.resolve()).set(protobuf.util.camelCase(field.name), field);
-    fieldsByName.set(type, fields);
+    fieldsByTypeAndName.set(type, fields);
   }
   return fields.get(name);
 }
 
-function writeList(field: protobuf.Field, json: Json, path: string): void {
+function writeRepeatedField(field: protobuf.Field, json: Json, path: string): void {
   if (json.kind !== "array") throw invalidArgumentError(`${path} must be an array`);
   for (const [at, item] of [...json.items.entries()].toReversed()) writeValue(field, item, `${path}[${at}]`);
 }
@@ -136,7 +136,10 @@ function parseBase64(json: Json, path: string): Uint8Array {
 }
 
 function parseIntegerField(type: string, json: Json, path: string): bigint {
-  const [min, max] = defined(INTEGER_TYPE_RANGES[type], `JSON for the type ${type} is not implemented`);
+  const [min, max] = requireDefined(
+    INTEGER_TYPE_RANGES[type],
+    `JSON for the type ${type} is not implemented`,
+  );
   const value = "text" in json ? parseExactInteger(json.text) : null;
   if (value === null || value < min || value > max)
     throw invalidArgumentError(`${path} must be a whole number from ${min} to ${max}`);

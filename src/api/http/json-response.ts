@@ -17,7 +17,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
  */
 export type JsonDialect = "etcd" | "raft";
 
-const NATIVE_JSON_OPTIONS: protobuf.IConversionOptions = {
+const NATIVE_API_JSON_OPTIONS: protobuf.IConversionOptions = {
   longs: Number,
   enums: String,
   bytes: String,
@@ -34,11 +34,11 @@ const LENGTH_DELIMITED = 2;
 export interface JsonConverterOptions {
   readonly startCall: (handler: ResponseHandler) => ClientCall;
   /** Accounts for buffered bytes. A negative count releases them. */
-  readonly accountBufferedBytes: (bytes: number) => void;
+  readonly adjustBufferedBytes: (bytes: number) => void;
   /** Called when a rate limit starts to delay the call. */
   readonly onDelayed?: () => void;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
-  readonly runOnTurnQueue: <R>(work: () => R) => Promise<R>;
+  readonly runOnScheduler: <R>(work: () => R) => Promise<R>;
 }
 
 export class JsonResponseConverter implements ResponseHandler {
@@ -50,7 +50,7 @@ export class JsonResponseConverter implements ResponseHandler {
   readonly #jsonChunks: AsyncGenerator<string, void>;
   #receivedBuffers: Buffer[] = [];
   #bufferedBytes = 0;
-  #callEnd: CallEnd | null = null;
+  #callOutcome: CallEnd | null = null;
   #wakeReader = (): void => {};
 
   constructor(type: protobuf.Type, form: JsonDialect, parts: JsonConverterOptions) {
@@ -73,12 +73,12 @@ export class JsonResponseConverter implements ResponseHandler {
   bytes(bytes: Buffer): void {
     this.#receivedBuffers.push(bytes);
     this.#bufferedBytes += bytes.length;
-    this.#options.accountBufferedBytes(bytes.length);
+    this.#options.adjustBufferedBytes(bytes.length);
     this.#wakeReader();
   }
 
   onCallEnded(end: CallEnd): void {
-    this.#callEnd = end;
+    this.#callOutcome = end;
     this.#wakeReader();
   }
 
@@ -93,23 +93,23 @@ export class JsonResponseConverter implements ResponseHandler {
       // in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await this.#takeBytes(byteLength);
-        yield await this.#encodeOnTurnQueue(bytes, () =>
+        yield await this.#encodeOnScheduler(bytes, () =>
           this.#dialect === "raft"
-            ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_JSON_OPTIONS))
+            ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_API_JSON_OPTIONS))
             : messageToJson(type, new MessageCursor(bytes)),
         );
         continue;
       }
       this.isMidMessage = true;
       yield "{";
-      yield* this.#streamFields(type, byteLength);
+      yield* this.#streamFieldsAsJson(type, byteLength);
       this.isMidMessage = false;
       yield "}";
     }
   }
 
   /** Yields the JSON members of a message, without the enclosing braces. */
-  async *#streamFields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
+  async *#streamFieldsAsJson(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
     const names = new FieldNameWriter();
     for (let rest = byteLength; rest > 0;) {
       const ahead = await this.#peekBytes(Math.min(rest, BYTES_PER_STEP + MAX_FIELD_HEADER_BYTES));
@@ -118,17 +118,19 @@ export class JsonResponseConverter implements ResponseHandler {
       const inner = field?.resolvedType instanceof protobuf.Type ? field.resolvedType : null;
       if (end > BYTES_PER_STEP && field !== undefined && (inner !== null || field.type === "bytes")) {
         await this.#takeBytes(start);
-        yield `${names.textBeforeValue(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
-        yield* inner === null ? this.#streamBase64(end - start) : this.#streamFields(inner, end - start);
+        yield `${names.advanceAndGetValuePrefix(field.name, field.repeated)}${inner === null ? '"' : "{"}`;
+        yield* inner === null
+          ? this.#streamBase64(end - start)
+          : this.#streamFieldsAsJson(inner, end - start);
         yield inner === null ? '"' : "}";
         rest -= end;
       } else {
         const bytes = await this.#takeBytes(Math.max(end, endOfCompleteFields(ahead)));
-        yield await this.#encodeOnTurnQueue(bytes, () => fieldsToJson(type, new MessageCursor(bytes), names));
+        yield await this.#encodeOnScheduler(bytes, () => fieldsToJson(type, new MessageCursor(bytes), names));
         rest -= bytes.length;
       }
     }
-    yield names.closingText();
+    yield names.closingBracketIfInList();
   }
 
   async *#streamBase64(byteLength: number): AsyncGenerator<string, void> {
@@ -138,13 +140,13 @@ export class JsonResponseConverter implements ResponseHandler {
       const partBytes = Math.max(3, this.#receivedBuffers[0]?.length ?? 0);
       const bytes = await this.#takeBytes(Math.min(rest, BYTES_PER_STEP, partBytes - (partBytes % 3)));
       rest -= bytes.length;
-      yield await this.#encodeOnTurnQueue(bytes, () => bytes.toString("base64"));
+      yield await this.#encodeOnScheduler(bytes, () => bytes.toString("base64"));
     }
   }
 
-  #encodeOnTurnQueue({ length }: Buffer, work: () => string): Promise<string> {
-    this.#options.accountBufferedBytes(length);
-    return this.#options.runOnTurnQueue(work).finally(() => this.#options.accountBufferedBytes(-length));
+  #encodeOnScheduler({ length }: Buffer, work: () => string): Promise<string> {
+    this.#options.adjustBufferedBytes(length);
+    return this.#options.runOnScheduler(work).finally(() => this.#options.adjustBufferedBytes(-length));
   }
 
   /**
@@ -153,8 +155,8 @@ export class JsonResponseConverter implements ResponseHandler {
    */
   async #waitForBytes(byteLength: number): Promise<boolean> {
     while (this.#bufferedBytes < byteLength) {
-      if (this.#callEnd?.error) throw this.#callEnd.error;
-      if (this.#callEnd !== null) return false;
+      if (this.#callOutcome?.error) throw this.#callOutcome.error;
+      if (this.#callOutcome !== null) return false;
       this.call.replenishWindow();
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     }
@@ -185,7 +187,7 @@ export class JsonResponseConverter implements ResponseHandler {
     const bytes = await this.#peekBytes(byteLength);
     this.#discardBytes(byteLength);
     this.#bufferedBytes -= byteLength;
-    this.#options.accountBufferedBytes(-byteLength);
+    this.#options.adjustBufferedBytes(-byteLength);
     return bytes;
   }
 }
@@ -196,19 +198,19 @@ export class JsonResponseConverter implements ResponseHandler {
  */
 class FieldNameWriter {
   #lastFieldName: string | null = null;
-  #isLastFieldList = false;
+  #isInsideList = false;
 
   /** Returns the punctuation and field name that precede the next value or list elements. */
-  textBeforeValue(name: string, isList: boolean): string {
+  advanceAndGetValuePrefix(name: string, isList: boolean): string {
     if (isList && name === this.#lastFieldName) return ",";
-    const text = `${this.closingText()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
+    const text = `${this.closingBracketIfInList()}${this.#lastFieldName === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
     this.#lastFieldName = name;
-    this.#isLastFieldList = isList;
+    this.#isInsideList = isList;
     return text;
   }
 
-  closingText(): string {
-    return this.#isLastFieldList ? "]" : "";
+  closingBracketIfInList(): string {
+    return this.#isInsideList ? "]" : "";
   }
 }
 
@@ -253,7 +255,7 @@ function fieldsToJson(type: protobuf.Type, cursor: MessageCursor, names: FieldNa
   for (const [id, value] of jsonValuesByFieldNumber(type, cursor).entries()) {
     const field = type.fieldsById[id];
     if (field !== undefined && value !== undefined)
-      text += names.textBeforeValue(field.name, field.repeated) + value;
+      text += names.advanceAndGetValuePrefix(field.name, field.repeated) + value;
   }
   return text;
 }

@@ -1,7 +1,7 @@
 /** Collects a member's health state for status replies and health probes. */
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
+import type { StoreCapacity } from "../../engine/node/maintenance/capacity.ts";
 import { alarmMemberId } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -23,10 +23,10 @@ const RECENT_TAKEOVER_WINDOW_MS = 7 * 24 * 3_600_000;
 
 const TIMEOUT_MESSAGE = "etcdserver: request timed out";
 
-export function serverHealth(
+export function collectServerHealth(
   node: Node,
   machine: StateReader,
-  capacity: Capacity,
+  capacity: StoreCapacity,
   repairs: RepairTracker | null = null,
   timeOfDayMs: number = 0,
 ): ServerHealth {
@@ -38,7 +38,7 @@ export function serverHealth(
   );
   const forked = configuration.filter(
     (each) =>
-      node.divergenceGuard.hasRecentConflictWith(each.id) ||
+      node.divergenceGuard.recentlySawDivergedLogOf(each.id) ||
       outvoted.some(({ member, majority }) => member === alarmMemberId(each.id) && majority === undefined),
   );
   return {
@@ -47,14 +47,17 @@ export function serverHealth(
     diskFull,
     ...(node.health.stallCause === null ? {} : { stall: node.health.stallCause }),
     abstains,
-    alarms: [...(clusterInfo.isOutOfSpace ? ["NOSPACE"] : []), ...(clusterInfo.isCorrupt ? ["CORRUPT"] : [])],
+    alarms: [
+      ...(clusterInfo.hasOutOfSpaceAlarm ? ["NOSPACE"] : []),
+      ...(clusterInfo.isBlockedByCorruptAlarm ? ["CORRUPT"] : []),
+    ],
     diverged: configuration.filter((each) =>
       outvoted.some(({ member }) => member === alarmMemberId(each.id)),
     ),
     forked,
     ...(standby === null ? {} : standbyFields(standby)),
     ...(node.health.isDiskNearlyFull ? { diskShort: true } : {}),
-    ...(capacity.limitBlockingNewKeys === null ? {} : { indexFull: true }),
+    ...(capacity.reasonToRefuseNewKeys === null ? {} : { indexFull: true }),
     ...(node.health.damagedValueCount === 0 ? {} : { damagedValues: node.health.damagedValueCount }),
     ...(repairs !== null && repairs.totalCount > 0
       ? { repairs: repairs.totalCount, diskFailing: repairs.indicatesFailingDisk }

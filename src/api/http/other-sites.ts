@@ -36,14 +36,14 @@ export function crossSiteRefusal(
   // A TLS port accepts only https origins. An attacker on the network could forge a plain http page, and the browser
   // would send that page's requests with the user's client certificate.
   const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
-  if (origin !== null && isListed(origin, sites.origins)) return null;
+  if (origin !== null && matchesAllowlist(origin, sites.origins)) return null;
   if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
   const name = hostWithoutPort(host);
   if (
     isEncrypted ||
     LOCALHOST_OR_IP_PATTERN.test(name) ||
     hosts.includes(name) ||
-    isListed(name, sites.hosts)
+    matchesAllowlist(name, sites.hosts)
   )
     return null;
   // On a non-loopback port, accept any host name in a request without an Origin header. Programs such as Prometheus
@@ -58,7 +58,7 @@ export function violatesHostWhitelist(
   { hosts }: SiteAllowlist,
   isEncrypted = false,
 ): boolean {
-  return hosts.length > 0 && !isEncrypted && !isListed(hostWithoutPort(header("host") ?? ""), hosts);
+  return hosts.length > 0 && !isEncrypted && !matchesAllowlist(hostWithoutPort(header("host") ?? ""), hosts);
 }
 
 /** Returns the CORS response headers, or none if the request's origin is not allowed. */
@@ -67,7 +67,7 @@ export function corsHeaders(
   { origins }: SiteAllowlist,
 ): readonly (readonly [string, string])[] {
   const origin = origins.includes("*") ? "*" : header("origin");
-  if (origin === null || !isListed(origin, origins)) return [];
+  if (origin === null || !matchesAllowlist(origin, origins)) return [];
   return [
     ["access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"],
     ["access-control-allow-origin", origin],
@@ -81,7 +81,7 @@ function hostWithoutPort(host: string): string {
 }
 
 /** Returns whether the list has the name or "*", ignoring case. IPv6 addresses are listed without brackets. */
-function isListed(name: string, list: readonly string[]): boolean {
+function matchesAllowlist(name: string, list: readonly string[]): boolean {
   const forms = new Set(["*", name.toLowerCase(), name.replace(/^\[(.*)\]$/, "$1")]);
   return list.some((each) => forms.has(each.toLowerCase()));
 }

@@ -48,19 +48,19 @@ async function fetchProblemKinds(
  * Resolves to whether a frontend reports SERVING in gRPC's health service. As in etcd, alarms are ignored, because
  * clients must still reach a member to disarm them.
  */
-export async function isServing(source: Pick<HealthSource, "problems">): Promise<boolean> {
+export async function isServingAndHasLeader(source: Pick<HealthSource, "problems">): Promise<boolean> {
   const problems = await source.problems(false);
   return !isNotServing(problems) && problems.every(({ kind }) => kind !== "noLeader");
 }
 
-const STANDBY_MESSAGE = "this cluster has not taken over from its source";
+const STILL_A_STANDBY_MESSAGE = "this cluster has not taken over from its source";
 const NOT_CAUGHT_UP_MESSAGE = "this member has not caught up since its start";
 
 /** The names of two /readyz checks that etcd lacks. To match etcd's output, they are listed only when they fail. */
 const STANDBY_CHECK_NAME = "standby";
 const WRITE_CHECK_NAME = "write";
 
-interface HealthCheckCounts {
+interface HealthCheckStats {
   readonly type: string;
   readonly name: string;
   /** The check's last result, or null if it has not run. */
@@ -70,8 +70,8 @@ interface HealthCheckCounts {
 }
 
 /** Probe counters, shared by all ports of the process. */
-const healthEndpointCounts = { success: 0, failures: 0 };
-const countsByHealthCheck = new Map<string, HealthCheckCounts>();
+const healthRequestCounts = { success: 0, failures: 0 };
+const countsByHealthCheck = new Map<string, HealthCheckStats>();
 
 /** Returns the probe handlers, keyed by HTTP path. */
 export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, ProbeHandler> {
@@ -82,7 +82,7 @@ export function probeHandlersByPath(source: HealthSource): ReadonlyMap<string, P
     linearizable_read: async (kinds) =>
       kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
-    [STANDBY_CHECK_NAME]: (kinds) => (kinds.has("standby") ? STANDBY_MESSAGE : null),
+    [STANDBY_CHECK_NAME]: (kinds) => (kinds.has("standby") ? STILL_A_STANDBY_MESSAGE : null),
     [WRITE_CHECK_NAME]: (kinds) =>
       firstProblemText([...STALL_MESSAGES, ["diskFull", "the disk is full"]], kinds),
   };
@@ -131,7 +131,7 @@ async function runChecks(
 
 async function serveHealthProbe(source: HealthSource, query: URLSearchParams): Promise<Response> {
   const reason = await unhealthyReason(source, query);
-  healthEndpointCounts[reason === "" ? "success" : "failures"] += 1;
+  healthRequestCounts[reason === "" ? "success" : "failures"] += 1;
   return Response.json({ health: String(reason === ""), reason }, { status: reason === "" ? 200 : 503 });
 }
 
@@ -145,7 +145,7 @@ async function unhealthyReason(source: HealthSource, query: URLSearchParams): Pr
   // A serializable probe needs no leader: it passes if the process responds and has no alarm.
   if (isSerializable) return "";
   if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY_CHECK_NAME))
-    return `STANDBY: ${STANDBY_MESSAGE}`;
+    return `STANDBY: ${STILL_A_STANDBY_MESSAGE}`;
   const stall = firstProblemText(STALL_MESSAGES, kinds);
   if (stall !== null) return `STALLED: ${stall}`;
   if (kinds.has("noLeader")) return "RAFT NO LEADER";
@@ -166,7 +166,7 @@ export function plainTextResponse(
 }
 
 /** Returns a check's counters, creating them if needed. Once created, they appear in /metrics. */
-function getOrCreateCheckCounts(type: string, name: string): HealthCheckCounts {
+function getOrCreateCheckCounts(type: string, name: string): HealthCheckStats {
   return countsByHealthCheck.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
 }
 
@@ -176,19 +176,15 @@ function recordCheckResult(type: string, name: string, isOk: boolean): void {
   counts[isOk ? "success" : "error"] += 1;
 }
 
-export function probeMetrics(): readonly Metric[] {
+export function collectHealthProbeMetrics(): readonly Metric[] {
   const all = [...countsByHealthCheck.values()];
   return [
     counter(
       "etcd_server_health_success",
       "Requests for /health that succeeded.",
-      healthEndpointCounts.success,
+      healthRequestCounts.success,
     ),
-    counter(
-      "etcd_server_health_failures",
-      "Requests for /health that failed.",
-      healthEndpointCounts.failures,
-    ),
+    counter("etcd_server_health_failures", "Requests for /health that failed.", healthRequestCounts.failures),
     gauge(
       "etcd_server_healthcheck",
       "Whether a check passed the last time.",

@@ -11,7 +11,7 @@ import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { parseStamp } from "../../engine/kv/history/author.ts";
 
 /** How long the author of a membership change with an unknown outcome is remembered, in case the change commits later. */
-const AUTHOR_RETENTION_MS = 60_000;
+const KEEP_PENDING_CHANGE_AUTHOR_MS = 60_000;
 
 export type Author = Pick<JournalEvent, "user" | "address">;
 
@@ -21,7 +21,7 @@ type AuditedChange =
   | { readonly kind: "transfer"; readonly id?: never; readonly term?: never };
 
 /** Attributes journal events to the clients that caused them. engine/kv/history/author.ts defines the format of `author`. */
-export class Audit {
+export class ClientActionAuditor {
   readonly #journal: Journal;
   readonly #clock: Clock;
   readonly #recentChangeAuthors = new Set<{ readonly subject: AuditedChange; readonly author: ByteString }>();
@@ -35,7 +35,7 @@ export class Audit {
    * Runs `attempt`, which makes the change `subject`. While it runs, `authorOf(subject)` can find `author`, so that the
    * change's journal event names the client that requested the change.
    */
-  async runWithAuthor<Outcome extends { readonly kind: string }>(
+  async runChangeAttributedTo<Outcome extends { readonly kind: string }>(
     subject: AuditedChange,
     author: ByteString,
     attempt: () => Promise<Outcome>,
@@ -44,7 +44,7 @@ export class Audit {
     this.#recentChangeAuthors.add(request);
     const outcome = await attempt();
     if (outcome.kind === "unknown" && subject.kind !== "transfer")
-      this.#clock.setTimer(AUTHOR_RETENTION_MS, () => this.#recentChangeAuthors.delete(request));
+      this.#clock.setTimer(KEEP_PENDING_CHANGE_AUTHOR_MS, () => this.#recentChangeAuthors.delete(request));
     else this.#recentChangeAuthors.delete(request);
     return outcome;
   }
@@ -79,7 +79,7 @@ export class Audit {
       text,
       ...fields,
     });
-    if (first !== null) this.#journal.logEvent(first);
+    if (first !== null) this.#journal.writeEventToLogger(first);
   }
 }
 

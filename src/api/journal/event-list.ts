@@ -3,7 +3,7 @@
  * evicted, so a flood of one kind cannot evict other kinds.
  */
 import type { JournalEvent } from "../../net/wire/wire.ts";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 
 /** The size limit of the list: about 3,000 events. */
 export const MAX_LIST_BYTES = 512 * 1024;
@@ -24,18 +24,18 @@ export const BLANK_EVENT: JournalEvent = {
 
 /** The events of one kind and cause. */
 interface EventKindGroup {
-  readonly ids: Set<string>;
+  readonly eventIds: Set<string>;
   bytes: number;
 }
 
 export class EventList {
   /** The events by id, in order of arrival. */
   readonly #events = new Map<string, JournalEvent>();
-  readonly #groups = new Map<string, EventKindGroup>();
+  readonly #groupsByKindAndCause = new Map<string, EventKindGroup>();
   #bytes = 0;
 
   constructor(events: readonly JournalEvent[] = []) {
-    for (const event of events) this.set(event);
+    for (const event of events) this.addOrUpdate(event);
   }
 
   get(id: string): JournalEvent | undefined {
@@ -47,7 +47,7 @@ export class EventList {
   }
 
   /** Adds an event, or updates the one with its id. */
-  set(event: JournalEvent): void {
+  addOrUpdate(event: JournalEvent): void {
     this.#put(event);
     while (this.#bytes > MAX_LIST_BYTES) this.#evictFromLargestGroup();
   }
@@ -56,10 +56,13 @@ export class EventList {
     const before = this.#events.get(given.id);
     const { kind, cause, droppedMs } = before ?? given;
     const event = { ...given, kind, cause, droppedMs: Math.max(droppedMs, given.droppedMs) };
-    const group = this.#groups.get(`${kind} ${cause}`) ?? { ids: new Set<string>(), bytes: 0 };
-    this.#groups.set(`${kind} ${cause}`, group);
+    const group = this.#groupsByKindAndCause.get(`${kind} ${cause}`) ?? {
+      eventIds: new Set<string>(),
+      bytes: 0,
+    };
+    this.#groupsByKindAndCause.set(`${kind} ${cause}`, group);
     this.#events.set(event.id, event);
-    group.ids.add(event.id);
+    group.eventIds.add(event.id);
     this.#addGroupBytes(
       group,
       encodedEventBytes(event) - (before === undefined ? 0 : encodedEventBytes(before)),
@@ -67,10 +70,10 @@ export class EventList {
   }
 
   #evictFromLargestGroup(): void {
-    const group = this.#groups.values().reduce((a, b) => (b.bytes > a.bytes ? b : a));
-    const [first, next] = group.ids.values().map((id) => this.#events.get(id));
-    const oldest = defined(first, "the largest group has events");
-    group.ids.delete(oldest.id);
+    const group = this.#groupsByKindAndCause.values().reduce((a, b) => (b.bytes > a.bytes ? b : a));
+    const [first, next] = group.eventIds.values().map((id) => this.#events.get(id));
+    const oldest = requireDefined(first, "the largest group has events");
+    group.eventIds.delete(oldest.id);
     this.#events.delete(oldest.id);
     this.#addGroupBytes(group, -encodedEventBytes(oldest));
     if (next !== undefined)

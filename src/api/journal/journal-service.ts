@@ -15,7 +15,7 @@ import { epochSeconds } from "../../base/observability/metrics.ts";
  * The timeline shows only the journal events whose kind is a key of this table. Each value is the kind that the event
  * gets when it is converted to a ClusterEvent. Events with the value null are not converted.
  */
-const TIMELINE_KINDS: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
+const TIMELINE_KIND_BY_JOURNAL_KIND: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   started: "restarted",
   stopped: "unreachable",
   crashed: "unreachable",
@@ -32,9 +32,9 @@ const TIMELINE_KINDS: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   removed: "removed",
 };
 const MAX_TIMELINE_EVENTS = 150;
-const MAX_STATUS_EVENTS = 50;
+const MAX_EVENTS_IN_CLUSTER_STATUS = 50;
 /** How long a Timeline call waits for each member. It equals the timeout of a status request. */
-const TIMELINE_TIMEOUT_MS = 500;
+const TIMELINE_RPC_TIMEOUT_MS = 500;
 
 /** The journal and identity of the member that serves the call. */
 export interface LocalJournalSource {
@@ -58,12 +58,12 @@ export function journalService(current: CurrentCluster, own: LocalJournalSource 
     askMembers(
       {
         currentCluster: current,
-        call,
+        incomingCall: call,
         args,
         method: ["Journal", method],
-        tooOldErrorSuffix: "to record events",
+        releaseTooOldErrorSuffix: "to record events",
         localMember: own && { identity: own.identity, read: () => readLocalEvents(own, method, args, call) },
-        ...(method === "Timeline" && { timeoutMs: TIMELINE_TIMEOUT_MS }),
+        ...(method === "Timeline" && { timeoutMs: TIMELINE_RPC_TIMEOUT_MS }),
       },
       (answers) => mergeReplies(answers, Math.round(own?.timeOfDay() ?? 1000 * epochSeconds())),
     );
@@ -83,7 +83,9 @@ function readLocalEvents(
   const isRedacted = method === "Timeline" || !own.isRoot(call);
   const all = eventsSince(journal.events, sinceMs);
   const events =
-    method === "Events" ? all : all.filter(({ kind }) => kind in TIMELINE_KINDS).slice(-MAX_TIMELINE_EVENTS);
+    method === "Events"
+      ? all
+      : all.filter(({ kind }) => kind in TIMELINE_KIND_BY_JOURNAL_KIND).slice(-MAX_TIMELINE_EVENTS);
   const fault = `cannot use its journal, so events may be missing${isRedacted ? "" : `: ${journal.fileError}`}`;
   const warnings = [...(journal.fileError === null ? [] : [fault]), ...droppedEventWarnings(events, sinceMs)];
   return {
@@ -143,7 +145,7 @@ export function toStatusReplyEvents(
 ): readonly ClusterEvent[] {
   const down = new Set<MemberId>();
   const found = events.flatMap(({ timeMs, kind: detailed, cause, member: id = 0, term }): ClusterEvent[] => {
-    const kind = TIMELINE_KINDS[detailed] ?? null;
+    const kind = TIMELINE_KIND_BY_JOURNAL_KIND[detailed] ?? null;
     if (kind === null || cause === "first" || (kind === "reachable" && !down.has(id))) return [];
     if (kind === "unreachable") down.add(id);
     else down.delete(id);
@@ -153,5 +155,5 @@ export function toStatusReplyEvents(
   // running to record it.
   for (const [id, timeMs] of silentSince)
     if (!down.has(id)) found.push({ timeMs, kind: "unreachable", id, term: 0 });
-  return found.toSorted((a, b) => a.timeMs - b.timeMs).slice(-MAX_STATUS_EVENTS);
+  return found.toSorted((a, b) => a.timeMs - b.timeMs).slice(-MAX_EVENTS_IN_CLUSTER_STATUS);
 }

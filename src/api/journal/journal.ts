@@ -13,16 +13,16 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 export const MAX_JOURNAL_BYTES = 2 * MAX_LIST_BYTES;
-const MAX_TEXT_LENGTH = 1000;
+const MAX_EVENT_TEXT_LENGTH = 1000;
 /**
  * Repeats of an event are not stored separately, but counted in the first event, called the summary. A summary is
- * closed when no repeat has occurred for this long, or when it is MAX_SUMMARY_DURATION_MS old.
+ * closed when no repeat has occurred for this long, or when it is MAX_EVENT_AGE_TO_COUNT_REPEATS_MS old.
  */
-const SUMMARY_IDLE_TIMEOUT_MS = 300_000;
-const MAX_SUMMARY_DURATION_MS = 3_600_000;
-const MAX_REPEAT_SUMMARIES = 1000;
+const MAX_GAP_BETWEEN_REPEATS_MS = 300_000;
+const MAX_EVENT_AGE_TO_COUNT_REPEATS_MS = 3_600_000;
+const MAX_EVENTS_TRACKED_FOR_REPEATS = 1000;
 /** The delay before updated repeat counts of events are written to the journal file. */
-const SUMMARY_SAVE_DELAY_MS = 10_000;
+const SAVE_REPEAT_COUNTS_AFTER_MS = 10_000;
 
 export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
   readonly kind: EventKind;
@@ -43,15 +43,15 @@ export interface JournalOptions {
 
 export class Journal {
   /** Sends an event to the other members. */
-  broadcastEvent: (event: JournalEvent) => void = () => {};
+  sendEventToPeers: (event: JournalEvent) => void = () => {};
   readonly #options: JournalOptions;
   #eventList = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
   /** Maps each topic to the id of its current summary, which is the event that counts the topic's repeats. */
-  readonly #summaryIdByTopic = new Map<string, string>();
-  readonly #unsavedSummaries = new Map<string, JournalEvent>();
-  #saveTimer: Timer | null = null;
+  readonly #firstEventIdByDedupKey = new Map<string, string>();
+  readonly #eventsWithUnsavedRepeats = new Map<string, JournalEvent>();
+  #repeatCountSaveTimer: Timer | null = null;
 
   constructor(parts: JournalOptions) {
     this.#options = parts;
@@ -63,7 +63,7 @@ export class Journal {
     const load = ({ records, isDamaged }: LoadedTextRecords): void => {
       const [earlier, recent] = [decodeEvents(records), this.#eventList.all()];
       this.#eventList = new EventList(earlier);
-      for (const event of recent) this.#eventList.set(this.#eventList.get(event.id) ?? event);
+      for (const event of recent) this.#eventList.addOrUpdate(this.#eventList.get(event.id) ?? event);
       if (!isDamaged && earlier.length === records.length) return onLoaded(earlier);
       this.#file?.requestRewrite();
       this.record({
@@ -95,8 +95,8 @@ export class Journal {
   /** Stores an event, logs it, and sends it to the other members. */
   record(given: NewEvent): JournalEvent {
     const event = this.storeLocally(given);
-    this.logEvent(event);
-    this.broadcastEvent(event);
+    this.writeEventToLogger(event);
+    this.sendEventToPeers(event);
     return event;
   }
 
@@ -111,24 +111,24 @@ export class Journal {
       ...(member !== null && { member }),
       ...given,
       text:
-        given.text.length > MAX_TEXT_LENGTH
-          ? `${given.text.slice(0, MAX_TEXT_LENGTH).toWellFormed()}...`
+        given.text.length > MAX_EVENT_TEXT_LENGTH
+          ? `${given.text.slice(0, MAX_EVENT_TEXT_LENGTH).toWellFormed()}...`
           : given.text,
     };
-    this.receive(event);
+    this.storeIfNewOrMoreComplete(event);
     return event;
   }
 
-  logEvent({ kind, member, text, user, address }: JournalEvent): void {
+  writeEventToLogger({ kind, member, text, user, address }: JournalEvent): void {
     const fields = { event: kind, ...(user !== "" && { user }), ...(address !== "" && { address }) };
     this.#options.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
   }
 
   /** Stores an event, unless the journal already has a copy that is at least as complete. */
-  receive(event: JournalEvent): void {
+  storeIfNewOrMoreComplete(event: JournalEvent): void {
     const known = this.#eventList.get(event.id);
-    if (known !== undefined && !isMoreComplete(event, known)) return;
-    this.#eventList.set(event);
+    if (known !== undefined && !addsRepeatsOrAuthor(event, known)) return;
+    this.#eventList.addOrUpdate(event);
     this.#file?.append(encodeEvent(event));
   }
 
@@ -138,31 +138,34 @@ export class Journal {
    */
   storeOrCountRepeat(topic: string, given: NewEvent): JournalEvent | null {
     const nowMs = Math.round(this.#options.timeOfDay());
-    const first = this.#eventList.get(this.#summaryIdByTopic.get(topic) ?? "");
-    if (first === undefined || !isSummaryOpen(first, nowMs)) {
-      if (this.#summaryIdByTopic.size >= MAX_REPEAT_SUMMARIES) this.#summaryIdByTopic.clear();
+    const first = this.#eventList.get(this.#firstEventIdByDedupKey.get(topic) ?? "");
+    if (first === undefined || !isStillCountingRepeats(first, nowMs)) {
+      if (this.#firstEventIdByDedupKey.size >= MAX_EVENTS_TRACKED_FOR_REPEATS)
+        this.#firstEventIdByDedupKey.clear();
       const event = this.storeLocally(given);
-      this.#summaryIdByTopic.set(topic, event.id);
+      this.#firstEventIdByDedupKey.set(topic, event.id);
       return event;
     }
     const summary = { ...first, repeats: first.repeats + 1, lastMs: nowMs };
-    this.#eventList.set(summary);
+    this.#eventList.addOrUpdate(summary);
     if (this.#file === null) return null;
-    this.#unsavedSummaries.set(summary.id, summary);
-    this.#saveTimer ??= this.#options.clock.setTimer(SUMMARY_SAVE_DELAY_MS, () => this.#saveSummaries());
+    this.#eventsWithUnsavedRepeats.set(summary.id, summary);
+    this.#repeatCountSaveTimer ??= this.#options.clock.setTimer(SAVE_REPEAT_COUNTS_AFTER_MS, () =>
+      this.#saveRepeatCounts(),
+    );
     return null;
   }
 
   async close(): Promise<void> {
-    this.#saveSummaries();
+    this.#saveRepeatCounts();
     await this.#file?.close();
   }
 
-  #saveSummaries(): void {
-    this.#saveTimer?.cancel();
-    this.#saveTimer = null;
-    for (const summary of this.#unsavedSummaries.values()) this.#file?.append(encodeEvent(summary));
-    this.#unsavedSummaries.clear();
+  #saveRepeatCounts(): void {
+    this.#repeatCountSaveTimer?.cancel();
+    this.#repeatCountSaveTimer = null;
+    for (const summary of this.#eventsWithUnsavedRepeats.values()) this.#file?.append(encodeEvent(summary));
+    this.#eventsWithUnsavedRepeats.clear();
   }
 }
 
@@ -170,14 +173,14 @@ export class Journal {
  * Compares two copies of the same event. Returns true if `copy` has a higher repeat count, or has an author that
  * `other` lacks. Only the member that served a client's request knows the author.
  */
-export function isMoreComplete(copy: JournalEvent, other: JournalEvent): boolean {
+export function addsRepeatsOrAuthor(copy: JournalEvent, other: JournalEvent): boolean {
   return copy.repeats > other.repeats || (copy.address !== "" && other.address === "");
 }
 
-function isSummaryOpen({ timeMs, lastMs }: JournalEvent, nowMs: number): boolean {
+function isStillCountingRepeats({ timeMs, lastMs }: JournalEvent, nowMs: number): boolean {
   return (
     nowMs >= timeMs &&
-    nowMs - timeMs < MAX_SUMMARY_DURATION_MS &&
-    nowMs - Math.max(timeMs, lastMs) < SUMMARY_IDLE_TIMEOUT_MS
+    nowMs - timeMs < MAX_EVENT_AGE_TO_COUNT_REPEATS_MS &&
+    nowMs - Math.max(timeMs, lastMs) < MAX_GAP_BETWEEN_REPEATS_MS
   );
 }

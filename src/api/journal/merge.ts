@@ -7,7 +7,7 @@
  */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { electionText, type ElectionCause } from "./event-texts.ts";
-import { isMoreComplete } from "./journal.ts";
+import { addsRepeatsOrAuthor } from "./journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** Reports from two members can describe the same incident only if their times differ by less than this. */
@@ -41,7 +41,7 @@ export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): r
   const copies = new Map<string, JournalEvent>();
   for (const event of journals.flat()) {
     const known = copies.get(event.id);
-    if (known === undefined || isMoreComplete(event, known)) copies.set(event.id, event);
+    if (known === undefined || addsRepeatsOrAuthor(event, known)) copies.set(event.id, event);
   }
   const all = [...copies.values()].toSorted(byTime);
   const certain = mergeIntoIncidents(all.filter(({ seenDuring }) => seenDuring === undefined));
@@ -141,7 +141,7 @@ class OutageTracker {
         if (
           open &&
           !(kind === "crashed" && this.#outagesWithoutCrash.has(open)) &&
-          mergeIntoOutage(open, event)
+          tryMergeEventIntoOutage(open, event)
         )
           return false;
         this.#openOutages.set(member, event);
@@ -169,7 +169,7 @@ class OutageTracker {
  * Returns whether the event `later` is part of the outage that began with the event `open`. If so, merges the details
  * of `later` into `open`.
  */
-function mergeIntoOutage(open: Incident, later: Incident): boolean {
+function tryMergeEventIntoOutage(open: Incident, later: Incident): boolean {
   const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_WINDOW_MS;
   const complete = (fields: Partial<Incident>): boolean => Boolean(Object.assign(open, fields));
   if (open.kind === "unreachable" && open.cause !== "partition") {
@@ -215,7 +215,7 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
       // If no peer noticed a crash, its event has the time of the member's restart. That time cannot be used to compute
       // how long the cluster had no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
-      if (mayHaveMissedLeaderLoss(loss, event))
+      if (newLeaderMayHaveMissedLoss(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
       Object.assign(event, {
         formerLeader: leader,
@@ -232,7 +232,7 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
 }
 
 /** Returns whether the new leader may have missed the start of the leaderless period, for example while it was paused. */
-function mayHaveMissedLeaderLoss(
+function newLeaderMayHaveMissedLoss(
   loss: JournalEvent,
   { timeMs, leaderlessMs = Infinity }: JournalEvent,
 ): boolean {
@@ -241,7 +241,7 @@ function mayHaveMissedLeaderLoss(
 }
 
 function isCauseOfElection(loss: JournalEvent, election: JournalEvent): boolean {
-  if (mayHaveMissedLeaderLoss(loss, election)) return true;
+  if (newLeaderMayHaveMissedLoss(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
   // A leader can remain the leader after a pause or a transfer request. Such an event therefore explains the election
   // only if the new leader observed the matching cause: "silent" for a pause, and "transfer" for a request.

@@ -5,7 +5,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { TxnComparison, TxnOperation } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
-import { checkScansPerKey } from "../etcd/kv/transaction-check.ts";
+import { checkOverlappingScanLimit } from "../etcd/kv/transaction-check.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
 
@@ -14,7 +14,7 @@ import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
  * could lose contact with its leader.
  */
 const V1_MAX_COMPARED_KEYS = 100_000;
-const V1_MAX_SCANS_PER_KEY = 32;
+const V1_MAX_OVERLAPPING_SCANS = 32;
 
 /**
  * Returns whether the default request limits must be enforced although higher limits are configured. A member of
@@ -39,7 +39,7 @@ export function checkV1TransactionLimits(
   transaction: TxnOperation,
 ): void {
   if (clusterInfo.version > FIRST_CLUSTER_VERSION) return;
-  checkScansPerKey(transaction, V1_MAX_SCANS_PER_KEY);
+  checkOverlappingScanLimit(transaction, V1_MAX_OVERLAPPING_SCANS);
   let compared = 0;
   for (const { range } of comparisonsOf(transaction)) {
     if (onlyKeyOf(range) !== null) continue;

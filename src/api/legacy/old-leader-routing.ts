@@ -3,34 +3,34 @@
  * adapter acts only at cluster version 1. It remembers the client call behind each routed request. If the leader runs
  * 0.1, it sends that client's request to the leader instead of a Forward or AskLeader message.
  */
-import type { CallSource } from "../../auth/rights.ts";
+import type { RemoteOrInternalCall } from "../../auth/rights.ts";
 import { FIRST_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-codec.ts";
-import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
+import type { Command, RetryIds } from "../../engine/kv/commands/command.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { CallIdAllocator, formatCallIds } from "../../routing/call-ids.ts";
 import type {
-  Forward,
+  ForwardRequest,
   ForwardReply,
   LeaderLink,
-  LeaderRequest,
+  AskLeaderRequest,
   LeaderReply,
   NoReplyCause,
 } from "../../routing/leader-link.ts";
 import type { WriteOutcome, WriteCaller } from "../../routing/pending-writes.ts";
 import { createRouting, type Routing } from "../../routing/routing.ts";
 import type { RoutingDependencies } from "../../routing/write-routing.ts";
-import type { OldLeader, OldLeaderReply } from "./old-leader.ts";
+import type { LegacyLeaderGrpcClient, LegacyLeaderReply } from "./old-leader.ts";
 
-type OldLeaderClient = Pick<OldLeader, "write" | "call" | "close">;
+type LegacyLeaderClient = Pick<LegacyLeaderGrpcClient, "write" | "call" | "close">;
 
 /** Connects to a leader of release 0.1. Returns null if `id` is not a member. */
-type OldLeaderConnector = (id: MemberId) => OldLeaderClient | null;
+type LegacyLeaderConnector = (id: MemberId) => LegacyLeaderClient | null;
 
 interface TrackedWrite {
   readonly command: Command;
-  readonly retryIds: RoutedCall;
+  readonly retryIds: RetryIds;
   readonly writer: WriteCaller;
   refusal: GrpcError | null;
   isApplied: boolean;
@@ -42,39 +42,42 @@ const SUCCESS_REPLY_FIELDS = { refusal: null, rightsIndex: 0, committedPosition:
  * Creates write routing that also works with a leader of release 0.1. If such a leader refuses a write, the write
  * rejects with its GrpcError.
  */
-export function routingWithOldLeaders(parts: RoutingDependencies, connect: OldLeaderConnector): Routing {
-  const link = new OldLeaderLink(parts, connect);
-  const { writes, leaderRequests, forwardHandler } = createRouting({ ...parts, link });
+export function createLegacyCompatibleRouting(
+  parts: RoutingDependencies,
+  connect: LegacyLeaderConnector,
+): Routing {
+  const link = new LegacyLeaderLink(parts, connect);
+  const { writeRouting, askLeaderRouting, forwardHandler } = createRouting({ ...parts, link });
   const { node } = parts;
   return {
     forwardHandler,
-    writes: {
+    writeRouting: {
       write: (command, writer) =>
         node.clusterVersion > FIRST_CLUSTER_VERSION
-          ? writes.write(command, writer)
-          : link.write(writes, command, writer),
+          ? writeRouting.write(command, writer)
+          : link.write(writeRouting, command, writer),
     },
-    leaderRequests: {
-      ask(topic, body, asker) {
+    askLeaderRouting: {
+      askLeader(topic, body, asker) {
         if (node.clusterVersion === FIRST_CLUSTER_VERSION && asker.caller !== undefined)
           link.callerByRequestBody.set(body, asker.caller);
-        return leaderRequests.ask(topic, body, asker);
+        return askLeaderRouting.askLeader(topic, body, asker);
       },
     },
   };
 }
 
-class OldLeaderLink implements LeaderLink {
+class LegacyLeaderLink implements LeaderLink {
   /** The original caller of each leader request, keyed by the request's body. */
-  readonly callerByRequestBody = new WeakMap<Buffer, CallSource>();
+  readonly callerByRequestBody = new WeakMap<Buffer, RemoteOrInternalCall>();
   readonly #dependencies: RoutingDependencies;
-  readonly #connect: OldLeaderConnector;
+  readonly #connect: LegacyLeaderConnector;
   readonly #retryIdAllocator: CallIdAllocator;
   /** The in-flight writes, keyed by their formatted retry ids. */
   readonly #inFlightWrites = new Map<string, TrackedWrite>();
-  #detectedOldLeader: { readonly term: Term; readonly leader: OldLeaderClient } | null = null;
+  #detectedLegacyLeader: { readonly term: Term; readonly leader: LegacyLeaderClient } | null = null;
 
-  constructor(parts: RoutingDependencies, connect: OldLeaderConnector) {
+  constructor(parts: RoutingDependencies, connect: LegacyLeaderConnector) {
     this.#dependencies = parts;
     this.#connect = connect;
     // Normal routing uses `routerId` as the session id of its retry ids, so this allocator needs a different one.
@@ -83,7 +86,7 @@ class OldLeaderLink implements LeaderLink {
   }
 
   /** Assigns retry ids to a write, and routes it. `forward` later uses the ids to look up the write's original caller. */
-  async write(writes: Routing["writes"], command: Command, writer: WriteCaller): Promise<WriteOutcome> {
+  async write(writes: Routing["writeRouting"], command: Command, writer: WriteCaller): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#retryIdAllocator.next();
     const key = formatCallIds(ids);
     const noted: TrackedWrite = { command, retryIds: ids, writer, refusal: null, isApplied: false };
@@ -99,25 +102,34 @@ class OldLeaderLink implements LeaderLink {
     return outcome;
   }
 
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
-    const old = this.#oldLeader;
-    if (old === null) this.#dependencies.link.forward(to, request, this.#withOldLeaderDetection(to, settle));
-    else void this.#forwardToOldLeader(old, request.commands).then(settle);
+  forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void {
+    const old = this.#legacyLeaderClient;
+    if (old === null)
+      this.#dependencies.link.forward(to, request, this.#withLegacyLeaderDetection(to, settle));
+    else void this.#forwardToLegacyLeader(old, request.commands).then(settle);
   }
 
-  ask(to: MemberId, leaderRequest: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
-    const old = this.#oldLeader;
+  askLeader(
+    to: MemberId,
+    leaderRequest: AskLeaderRequest,
+    settle: (reply: LeaderReply | NoReplyCause) => void,
+  ): void {
+    const old = this.#legacyLeaderClient;
     const caller = old === null ? undefined : this.callerByRequestBody.get(leaderRequest.body);
     if (old === null || caller === undefined)
-      return this.#dependencies.link.ask(to, leaderRequest, this.#withOldLeaderDetection(to, settle));
+      return this.#dependencies.link.askLeader(
+        to,
+        leaderRequest,
+        this.#withLegacyLeaderDetection(to, settle),
+      );
     void old
       .call(caller, [leaderRequest.topic, leaderRequest.body], leaderRequest.timeoutMs)
       .then((answer) => settle(typeof answer === "string" ? answer : { ...SUCCESS_REPLY_FIELDS, answer }));
   }
 
   close(): void {
-    this.#detectedOldLeader?.leader.close();
-    this.#detectedOldLeader = null;
+    this.#detectedLegacyLeader?.leader.close();
+    this.#detectedLegacyLeader = null;
     this.#dependencies.link.close();
   }
 
@@ -125,7 +137,7 @@ class OldLeaderLink implements LeaderLink {
    * Wraps the reply callback `settle` to detect a leader of release 0.1, which answers Forward and AskLeader with
    * UNIMPLEMENTED. When the routing layer retries after a pause, this adapter sends the client's request instead.
    */
-  #withOldLeaderDetection<R>(
+  #withLegacyLeaderDetection<R>(
     to: MemberId,
     settle: (reply: R | NoReplyCause) => void,
   ): (reply: R | NoReplyCause) => void {
@@ -133,26 +145,26 @@ class OldLeaderLink implements LeaderLink {
     if (node.clusterVersion > FIRST_CLUSTER_VERSION) return settle;
     return (reply) => {
       const { currentTerm: term, leaderId } = node.status();
-      const isNews = reply === "unimplemented" && to === leaderId && this.#oldLeader === null;
+      const isNews = reply === "unimplemented" && to === leaderId && this.#legacyLeaderClient === null;
       const leader = isNews ? this.#connect(to) : null;
-      if (leader !== null) this.#detectedOldLeader = { term, leader };
+      if (leader !== null) this.#detectedLegacyLeader = { term, leader };
       settle(reply);
     };
   }
 
-  get #oldLeader(): OldLeaderClient | null {
+  get #legacyLeaderClient(): LegacyLeaderClient | null {
     if (
-      this.#detectedOldLeader !== null &&
-      this.#detectedOldLeader.term !== this.#dependencies.node.status().currentTerm
+      this.#detectedLegacyLeader !== null &&
+      this.#detectedLegacyLeader.term !== this.#dependencies.node.status().currentTerm
     ) {
-      this.#detectedOldLeader.leader.close();
-      this.#detectedOldLeader = null;
+      this.#detectedLegacyLeader.leader.close();
+      this.#detectedLegacyLeader = null;
     }
-    return this.#detectedOldLeader?.leader ?? null;
+    return this.#detectedLegacyLeader?.leader ?? null;
   }
 
-  async #forwardToOldLeader(
-    old: OldLeaderClient,
+  async #forwardToLegacyLeader(
+    old: LegacyLeaderClient,
     commands: readonly Buffer[],
   ): Promise<ForwardReply | NoReplyCause> {
     const writes = commands.map((bytes) => {
@@ -170,7 +182,7 @@ class OldLeaderLink implements LeaderLink {
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 
-  async #sendWrite(old: OldLeaderClient, write: TrackedWrite | undefined): Promise<OldLeaderReply> {
+  async #sendWrite(old: LegacyLeaderClient, write: TrackedWrite | undefined): Promise<LegacyLeaderReply> {
     if (write?.writer.caller === undefined) return "unseen";
     const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#dependencies.clock.nowMs()));
     const reply = await old.write(write.writer.caller, write.command, write.retryIds, timeoutMs);

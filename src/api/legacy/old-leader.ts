@@ -2,10 +2,10 @@
 import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Authenticator } from "../../auth/identity.ts";
-import type { CallSource } from "../../auth/rights.ts";
+import type { RemoteOrInternalCall } from "../../auth/rights.ts";
 import { hasErrorName } from "../../client-core/classify.ts";
 import { classifyPutReply } from "../../leader-proxy/attempt-outcome.ts";
-import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
+import type { Command, RetryIds } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { HEADER_FIELD } from "../../engine/kv/txn/etcd-fields.ts";
@@ -18,14 +18,14 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import { formatCallIds, ROUTED_CALL_HEADER } from "../../routing/call-ids.ts";
 import type { NoReplyCause } from "../../routing/leader-link.ts";
-import { etcdRequestOf, type EtcdRequest } from "./old-requests.ts";
+import { etcdRequestOf, type EtcdPathAndRequest } from "./old-requests.ts";
 import { METHODS } from "../../net/methods.ts";
 
 /**
  * The result of a call to a 0.1 leader: the response without its header, the leader's error, or the reason why no reply
  * arrived.
  */
-export type OldLeaderReply = Buffer | GrpcError | NoReplyCause;
+export type LegacyLeaderReply = Buffer | GrpcError | NoReplyCause;
 
 /** Metadata that marks a call as forwarded, so that the receiving member does not forward it again. */
 const FORWARDED_HEADER = "raftkv-passed";
@@ -41,17 +41,17 @@ const UNKNOWN_OUTCOME_STATUSES: ReadonlySet<number> = new Set([
  * Returns a function that connects to a leader of release 0.1, given its member id. The function returns null for an
  * unknown id.
  */
-export function oldLeaderConnector(
+export function createLegacyLeaderConnector(
   authenticator: Authenticator,
   addressOf: (id: MemberId) => string | null,
-): (id: MemberId) => OldLeader | null {
+): (id: MemberId) => LegacyLeaderGrpcClient | null {
   return (id) => {
     const address = addressOf(id);
-    return address === null ? null : new OldLeader(authenticator, address);
+    return address === null ? null : new LegacyLeaderGrpcClient(authenticator, address);
   };
 }
 
-export class OldLeader {
+export class LegacyLeaderGrpcClient {
   readonly #authenticator: Authenticator;
   readonly #address: string;
   readonly #etcdClient: GrpcClient;
@@ -69,11 +69,11 @@ export class OldLeader {
    * different limits.
    */
   async write(
-    caller: CallSource,
+    caller: RemoteOrInternalCall,
     command: Command,
-    ids: RoutedCall,
+    ids: RetryIds,
     timeoutMs: number,
-  ): Promise<OldLeaderReply> {
+  ): Promise<LegacyLeaderReply> {
     if (METHODS.get(caller.header(":path") ?? "")?.isNative === true)
       return this.#sendNativePut(caller, command, ids, timeoutMs);
     const request = etcdRequestOf(command);
@@ -82,11 +82,11 @@ export class OldLeader {
   }
 
   call(
-    caller: CallSource,
-    [path, request]: EtcdRequest,
+    caller: RemoteOrInternalCall,
+    [path, request]: EtcdPathAndRequest,
     timeoutMs: number,
     more: Metadata = [],
-  ): Promise<OldLeaderReply> {
+  ): Promise<LegacyLeaderReply> {
     const metadata: Metadata = [[FORWARDED_HEADER, "1"], ...more, ...this.#credentialsOf(caller)];
     return new Promise((resolve) => {
       sendUnaryRequest(
@@ -110,16 +110,16 @@ export class OldLeader {
   }
 
   #sendNativePut(
-    caller: CallSource,
+    caller: RemoteOrInternalCall,
     command: Command,
-    routed: RoutedCall,
+    routed: RetryIds,
     timeoutMs: number,
-  ): Promise<OldLeaderReply> {
+  ): Promise<LegacyLeaderReply> {
     const { routerId, routerCall, pending: routerPending } = routed;
     const ids = { ...command.request, routerId, routerCall, routerPending };
     const credentials = this.#credentialsOf(caller);
     return new Promise((resolve) => {
-      const done = (result: GenericResponse | RaftKvError): void => resolve(toOldLeaderReply(result));
+      const done = (result: GenericResponse | RaftKvError): void => resolve(toLegacyLeaderReply(result));
       if (command.kind === "put") {
         const request = {
           key: Buffer.from(command.key, "latin1"),
@@ -134,7 +134,7 @@ export class OldLeader {
     });
   }
 
-  #credentialsOf(caller: CallSource): Metadata {
+  #credentialsOf(caller: RemoteOrInternalCall): Metadata {
     const { connection } = caller;
     if (connection === null) return this.#authenticator.privilegedDialer.credentials(this.#address);
     return this.#authenticator.forwardingCredentialsOf({ connection, header: (name) => caller.header(name) })(
@@ -143,7 +143,7 @@ export class OldLeader {
   }
 }
 
-function toOldLeaderReply(result: GenericResponse | RaftKvError): OldLeaderReply {
+function toLegacyLeaderReply(result: GenericResponse | RaftKvError): LegacyLeaderReply {
   const outcome = classifyPutReply(result);
   if (outcome.kind === "unserved") return outcome.mayHaveTakenEffect ? "lost" : "unseen";
   const { code, error = "" } = outcome.reply;

@@ -10,22 +10,22 @@ import { encodeFields, type OutgoingEtcdMessage, type EtcdMessages } from "../..
 import type { MethodDeclaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
 
-export type EtcdRequest = readonly [path: string, request: Buffer];
+export type EtcdPathAndRequest = readonly [path: string, request: Buffer];
 
 const OPERATION_METHODS = { put: RPC.KV.Put, delete: RPC.KV.DeleteRange, transaction: RPC.KV.Txn } as const;
 
-const requestByAuthChange = new WeakMap<AuthChange, EtcdRequest>();
+const requestByAuthChange = new WeakMap<AuthChange, EtcdPathAndRequest>();
 
 /**
  * Remembers the original request of an auth change. The request cannot be rebuilt from the change, which holds only the
  * password's hash.
  */
-export function rememberAuthRequest(change: AuthChange, request: EtcdRequest): void {
+export function rememberAuthRequest(change: AuthChange, request: EtcdPathAndRequest): void {
   requestByAuthChange.set(change, request);
 }
 
 /** Returns the etcd request that produces a command, or null if there is no such request. */
-export function etcdRequestOf(command: Command): EtcdRequest | null {
+export function etcdRequestOf(command: Command): EtcdPathAndRequest | null {
   switch (command.kind) {
     case "put":
       return encodeEtcdRequest(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });
@@ -65,6 +65,6 @@ function encodeEtcdRequest<Type extends keyof EtcdMessages>(
   { path }: MethodDeclaration,
   type: Type,
   fields: OutgoingEtcdMessage<Type>,
-): EtcdRequest {
+): EtcdPathAndRequest {
   return [path, encodeFields(type, fields)];
 }

@@ -6,18 +6,18 @@ import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { headerValue } from "../../net/grpc/http2/request-head.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
-const DELAYED_HEADER = "raftkv-delayed";
+const DELAYED_BY_RATE_LIMIT_HEADER = "raftkv-delayed";
 
 /**
  * A frontend adds this metadata when too many of its calls are already delayed by rate limits. The member then rejects
- * a call that would have to wait, if the queue of its rate limit already exceeds GUARANTEED_QUEUE_BYTES (rate-gate.ts).
+ * a call that would have to wait, if the queue of its rate limit already exceeds GUARANTEED_QUEUE_BYTES_PER_LIMIT (rate-gate.ts).
  */
-export const BACKLOG_FULL_HEADER = "raftkv-crowded";
+export const TOO_MANY_DELAYED_CALLS_HEADER = "raftkv-crowded";
 
-export function announceDelay(call: Pick<ServerCall, "sendHeaders">): void {
-  call.sendHeaders([[DELAYED_HEADER, "1"]]);
+export function notifyClientOfRateLimitDelay(call: Pick<ServerCall, "sendHeaders">): void {
+  call.sendHeaders([[DELAYED_BY_RATE_LIMIT_HEADER, "1"]]);
 }
 
 export function hasDelayHeader(headers: readonly HeaderField[]): boolean {
-  return headerValue(headers, DELAYED_HEADER) !== null;
+  return headerValue(headers, DELAYED_BY_RATE_LIMIT_HEADER) !== null;
 }

@@ -1,15 +1,15 @@
 /** The Limits service of raft.proto. Like etcd's services, it reports errors as gRPC statuses. */
 import type { Authenticator } from "../../auth/identity.ts";
-import type { RequiredPermissions } from "../../auth/rights.ts";
+import type { GetRequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MIN_VERSION_FOR_LIMITS } from "../../engine/kv/cluster-version.ts";
 import {
   isSameSubject,
   limitValidationError,
-  MAX_LIMITS,
-  LIMIT_MEASURES,
+  MAX_USAGE_LIMIT_COUNT,
+  LIMIT_KINDS,
   isQuota,
-  type Limit,
+  type UsageLimit,
 } from "../../engine/kv/limits.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
@@ -25,7 +25,7 @@ import {
 } from "../../net/wire/limit-codec.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import type { Members } from "../members.ts";
-import type { LimitTally } from "./limit-tally.ts";
+import type { LimitViolationTracker } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
@@ -33,13 +33,13 @@ import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 /** The timeout for fetching another member's limit usage. A member that exceeds it is listed in `silentMembers`. */
 const MEMBER_REPLY_TIMEOUT_MS = 1000;
 
-const REQUIRES_ROOT: RequiredPermissions = () => ["root"];
+const ROOT_PERMISSION_REQUIREMENT: GetRequiredPermissions = () => ["root"];
 
 export interface LimitContext extends EtcdContext {
   readonly node: Pick<Node, "status">;
   readonly members: Pick<Members, "list" | "dialAddressOf">;
   readonly authenticator: Authenticator;
-  readonly limitTally: LimitTally;
+  readonly limitViolationTracker: LimitViolationTracker;
   readonly quotaUsage: QuotaUsage;
 }
 
@@ -49,8 +49,8 @@ export function limitService(context: LimitContext): readonly ServedMethod[] {
     serveUnary(context, RPC.Limits.RemoveLimit, (limit, call) => removeLimit(context, limit, call)),
     serveUnary(context, RPC.Limits.ListLimits, async ({ local }, call) => {
       await (local
-        ? context.access.prepareSerializableRead(call, REQUIRES_ROOT)
-        : context.access.prepareLinearizableRead(call, REQUIRES_ROOT));
+        ? context.access.prepareSerializableRead(call, ROOT_PERMISSION_REQUIREMENT)
+        : context.access.prepareLinearizableRead(call, ROOT_PERMISSION_REQUIREMENT));
       return local ? { limits: localLimitStatuses(context), silentMembers: [] } : listClusterLimits(context);
     }),
   ];
@@ -58,7 +58,7 @@ export function limitService(context: LimitContext): readonly ServedMethod[] {
 
 async function setLimit(
   { access, machine }: LimitContext,
-  limit: Limit,
+  limit: UsageLimit,
   call: ServerCall,
 ): Promise<LimitChange> {
   const problem = limitValidationError(limit);
@@ -69,10 +69,10 @@ async function setLimit(
     throw new RaftKvError("failedPrecondition", why);
   }
   const former = limits.find((each) => isSameSubject(each, limit)) ?? null;
-  if (former === null && limits.length >= MAX_LIMITS)
+  if (former === null && limits.length >= MAX_USAGE_LIMIT_COUNT)
     throw new RaftKvError(
       "failedPrecondition",
-      `a cluster has at most ${MAX_LIMITS} limits: remove one first`,
+      `a cluster has at most ${MAX_USAGE_LIMIT_COUNT} limits: remove one first`,
     );
   await access.write(call, { kind: "clusterInfo", change: { kind: "limit", limit } });
   return { former };
@@ -80,7 +80,7 @@ async function setLimit(
 
 async function removeLimit(
   { access, machine }: LimitContext,
-  { scope, name }: Limit,
+  { scope, name }: UsageLimit,
   call: ServerCall,
 ): Promise<LimitChange> {
   const subject = { scope, name };
@@ -90,16 +90,20 @@ async function removeLimit(
   return { former };
 }
 
-function localLimitStatuses({ machine, limitTally, quotaUsage }: LimitContext): readonly LimitStatus[] {
+function localLimitStatuses({
+  machine,
+  limitViolationTracker,
+  quotaUsage,
+}: LimitContext): readonly LimitStatus[] {
   return machine.clusterInfo.limits.map((limit) => ({
     limit,
-    uses: LIMIT_MEASURES.filter((measure) => limit[measure] !== undefined).map((measure) => ({
+    uses: LIMIT_KINDS.filter((measure) => limit[measure] !== undefined).map((measure) => ({
       measure,
       used:
         (isQuota(measure)
           ? quotaUsage.usageUnderPrefix(limit.name, measure)
-          : limitTally.currentRateUsage(limit, measure)) ?? undefined,
-      reached: limitTally.hitCount(limit, measure),
+          : limitViolationTracker.currentRateUsage(limit, measure)) ?? undefined,
+      reached: limitViolationTracker.violationCount(limit, measure),
     })),
   }));
 }

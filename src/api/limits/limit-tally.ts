@@ -1,15 +1,15 @@
 /** Counts and logs the calls that reach a limit at this member, for quotas and rates alike. */
-import { printable } from "../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../base/observability/printable.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
 import {
-  LIMIT_MEASURES,
+  LIMIT_KINDS,
   isQuota,
-  subjectId,
-  type Limit,
+  limitSubjectId,
+  type UsageLimit,
   type LimitSubject,
-  type LimitMeasure,
-  type RateMeasure,
+  type LimitKind,
+  type RateLimitKind,
 } from "../../engine/kv/limits.ts";
 import type { Clock } from "../../base/clock.ts";
 
@@ -19,13 +19,13 @@ const LOG_INTERVAL_MS = 10_000;
  * How long a limit is still reported as reached after its last hit, so that the report stays stable while a client
  * pauses between retries.
  */
-const RECENT_HIT_WINDOW_MS = 60_000;
+const RECENT_VIOLATION_WINDOW_MS = 60_000;
 
-interface HitCounter {
-  hitCount: number;
-  lastHitAtMs: number;
-  readonly hitLogThrottle: LogThrottle;
-  readonly overflowLogThrottle: LogThrottle;
+interface ViolationCounter {
+  violationCount: number;
+  lastViolationAtMs: number;
+  readonly violationLogThrottle: LogThrottle;
+  readonly queueFullLogThrottle: LogThrottle;
 }
 
 interface LogThrottle {
@@ -34,71 +34,76 @@ interface LogThrottle {
   nextLogAtMs: number;
 }
 
-interface LimitHitCounters {
-  limit: Limit;
-  readonly byMeasure: Partial<Record<LimitMeasure, HitCounter>>;
+interface LimitViolationCounters {
+  limit: UsageLimit;
+  readonly byMeasure: Partial<Record<LimitKind, ViolationCounter>>;
 }
 
-export class LimitTally {
+export class LimitViolationTracker {
   /** Returns how much of a rate limit this member's callers use, or null if unknown. The rate limiter installs this callback. */
-  currentRateUsage: (limit: Limit, rate: RateMeasure) => number | null = () => null;
-  readonly #getLimits: () => readonly Limit[];
+  currentRateUsage: (limit: UsageLimit, rate: RateLimitKind) => number | null = () => null;
+  readonly #getLimits: () => readonly UsageLimit[];
   readonly #log: Logger;
   readonly #clock: Pick<Clock, "nowMs">;
-  readonly #countersByLimitId = new Map<string, LimitHitCounters>();
+  readonly #countersByLimitId = new Map<string, LimitViolationCounters>();
   /**
    * The total hits for each kind of limit (`limitKindKey`). The totals keep the hits of removed limits, because
    * Prometheus interprets a decreasing counter as a restart.
    */
-  readonly #totalHitsByKind = new Map<string, number>();
+  readonly #totalViolationsByLimitKind = new Map<string, number>();
 
   /** `limits` returns the limits that this member has applied. */
-  constructor(limits: () => readonly Limit[], log: Logger, clock: Pick<Clock, "nowMs">) {
+  constructor(limits: () => readonly UsageLimit[], log: Logger, clock: Pick<Clock, "nowMs">) {
     this.#getLimits = limits;
     this.#log = log;
     this.#clock = clock;
   }
 
   /** Counts a call that exceeded a limit, even if the limit is a dry run and did not refuse or delay the call. */
-  recordHit(limit: Limit, measure: LimitMeasure): void {
-    const count = this.#getOrCreateHitCounter(limit, measure);
-    count.hitCount += 1;
-    this.#totalHitsByKind.set(limitKindKey(limit, measure), this.#totalHits(limit, measure) + 1);
-    count.lastHitAtMs = this.#clock.nowMs();
+  recordViolation(limit: UsageLimit, measure: LimitKind): void {
+    const count = this.#getOrCreateViolationCounter(limit, measure);
+    count.violationCount += 1;
+    this.#totalViolationsByLimitKind.set(
+      limitKindKey(limit, measure),
+      this.#totalViolations(limit, measure) + 1,
+    );
+    count.lastViolationAtMs = this.#clock.nowMs();
     const effect = isQuota(measure) ? "writes are refused" : "calls are delayed";
-    this.#warnThrottled(
+    this.#warnAtMostOncePerInterval(
       limit,
       measure,
-      count.hitLogThrottle,
+      count.violationLogThrottle,
       limit.isDryRun ? "a limit is reached in a dry run" : `a limit is reached: ${effect}`,
     );
   }
 
   /** Logs that a call was refused because too many calls are already queued behind a rate limit. */
-  logQueueOverflow(limit: Limit, rate: RateMeasure): void {
-    const { overflowLogThrottle } = this.#getOrCreateHitCounter(limit, rate);
-    this.#warnThrottled(
+  warnThatQueueIsFull(limit: UsageLimit, rate: RateLimitKind): void {
+    const { queueFullLogThrottle } = this.#getOrCreateViolationCounter(limit, rate);
+    this.#warnAtMostOncePerInterval(
       limit,
       rate,
-      overflowLogThrottle,
+      queueFullLogThrottle,
       "a limit has too many waiting calls: further ones are refused",
     );
   }
 
   /** Returns how many calls have hit a limit since this member started or the limit was last changed. */
-  hitCount(limit: Limit, measure: LimitMeasure): number {
-    return this.#hitCountersByMeasure(limit)[measure]?.hitCount ?? 0;
+  violationCount(limit: UsageLimit, measure: LimitKind): number {
+    return this.#getOrCreateCountersForLimit(limit)[measure]?.violationCount ?? 0;
   }
 
   /**
    * Returns whether a limit on one of `measures` has recently refused or delayed a call. Calls from before the limit
    * was last changed do not count.
    */
-  wasRecentlyEnforced(measures: readonly LimitMeasure[]): boolean {
-    const sinceMs = this.#clock.nowMs() - RECENT_HIT_WINDOW_MS;
+  wasAnyLimitRecentlyEnforced(measures: readonly LimitKind[]): boolean {
+    const sinceMs = this.#clock.nowMs() - RECENT_VIOLATION_WINDOW_MS;
     return this.#getLimits().some((limit) => {
-      const counts = this.#hitCountersByMeasure(limit);
-      return !limit.isDryRun && measures.some((each) => (counts[each]?.lastHitAtMs ?? -Infinity) > sinceMs);
+      const counts = this.#getOrCreateCountersForLimit(limit);
+      return (
+        !limit.isDryRun && measures.some((each) => (counts[each]?.lastViolationAtMs ?? -Infinity) > sinceMs)
+      );
     });
   }
 
@@ -109,10 +114,12 @@ export class LimitTally {
   metrics(isAuthEnabled: boolean): readonly Metric[] {
     const samples = new Map<string, Sample<number>>();
     for (const limit of this.#getLimits()) {
-      const name = isAuthEnabled ? {} : { name: formatLimitName(limit) };
-      for (const measure of LIMIT_MEASURES.filter((each) => limit[each] !== undefined)) {
+      const name = isAuthEnabled ? {} : { name: formatPrefixOrUserName(limit) };
+      for (const measure of LIMIT_KINDS.filter((each) => limit[each] !== undefined)) {
         const labels = { scope: limit.scope, ...name, measure, dry_run: `${limit.isDryRun}` };
-        const count = isAuthEnabled ? this.#totalHits(limit, measure) : this.hitCount(limit, measure);
+        const count = isAuthEnabled
+          ? this.#totalViolations(limit, measure)
+          : this.violationCount(limit, measure);
         samples.set(JSON.stringify(labels), [labels, count]);
       }
     }
@@ -120,12 +127,17 @@ export class LimitTally {
     return samples.size === 0 ? [] : [counter("raftkv_limit_reached_total", help, [...samples.values()])];
   }
 
-  #warnThrottled(limit: Limit, measure: LimitMeasure, throttle: LogThrottle, message: string): void {
+  #warnAtMostOncePerInterval(
+    limit: UsageLimit,
+    measure: LimitKind,
+    throttle: LogThrottle,
+    message: string,
+  ): void {
     const nowMs = this.#clock.nowMs();
     throttle.callsSinceLastLog += 1;
     if (nowMs < throttle.nextLogAtMs) return;
     const fields = {
-      [limit.scope]: formatLimitName(limit),
+      [limit.scope]: formatPrefixOrUserName(limit),
       measure,
       limit: limit[measure] ?? 0,
       calls: throttle.callsSinceLastLog,
@@ -135,21 +147,21 @@ export class LimitTally {
     throttle.nextLogAtMs = nowMs + LOG_INTERVAL_MS;
   }
 
-  #getOrCreateHitCounter(limit: Limit, measure: LimitMeasure): HitCounter {
-    return (this.#hitCountersByMeasure(limit)[measure] ??= {
-      hitCount: 0,
-      lastHitAtMs: -Infinity,
-      hitLogThrottle: { callsSinceLastLog: 0, nextLogAtMs: -Infinity },
-      overflowLogThrottle: { callsSinceLastLog: 0, nextLogAtMs: -Infinity },
+  #getOrCreateViolationCounter(limit: UsageLimit, measure: LimitKind): ViolationCounter {
+    return (this.#getOrCreateCountersForLimit(limit)[measure] ??= {
+      violationCount: 0,
+      lastViolationAtMs: -Infinity,
+      violationLogThrottle: { callsSinceLastLog: 0, nextLogAtMs: -Infinity },
+      queueFullLogThrottle: { callsSinceLastLog: 0, nextLogAtMs: -Infinity },
     });
   }
 
-  #totalHits(limit: Limit, measure: LimitMeasure): number {
-    return this.#totalHitsByKind.get(limitKindKey(limit, measure)) ?? 0;
+  #totalViolations(limit: UsageLimit, measure: LimitKind): number {
+    return this.#totalViolationsByLimitKind.get(limitKindKey(limit, measure)) ?? 0;
   }
 
-  #hitCountersByMeasure(limit: Limit): LimitHitCounters["byMeasure"] {
-    const known = this.#countersByLimitId.get(subjectId(limit));
+  #getOrCreateCountersForLimit(limit: UsageLimit): LimitViolationCounters["byMeasure"] {
+    const known = this.#countersByLimitId.get(limitSubjectId(limit));
     // Compare by value too, because installing a snapshot replaces each limit with an equal object.
     if (
       known !== undefined &&
@@ -158,15 +170,15 @@ export class LimitTally {
       known.limit = limit;
       return known.byMeasure;
     }
-    const present = new Set(this.#getLimits().map(subjectId));
+    const present = new Set(this.#getLimits().map(limitSubjectId));
     for (const id of this.#countersByLimitId.keys()) if (!present.has(id)) this.#countersByLimitId.delete(id);
     const counts = { limit, byMeasure: {} };
-    this.#countersByLimitId.set(subjectId(limit), counts);
+    this.#countersByLimitId.set(limitSubjectId(limit), counts);
     return counts.byMeasure;
   }
 }
 
-function limitKindKey({ scope, isDryRun }: Limit, measure: LimitMeasure): string {
+function limitKindKey({ scope, isDryRun }: UsageLimit, measure: LimitKind): string {
   return `${scope} ${measure} ${isDryRun}`;
 }
 
@@ -174,7 +186,7 @@ function limitKindKey({ scope, isDryRun }: Limit, measure: LimitMeasure): string
  * Formats a limit's key prefix or user name as text. Bytes that are not valid UTF-8 are escaped, so that different
  * names do not look the same.
  */
-function formatLimitName({ name }: LimitSubject): string {
+function formatPrefixOrUserName({ name }: LimitSubject): string {
   const text = Buffer.from(name, "latin1").toString();
   return text.includes("\ufffd")
     ? name.replaceAll(/[\x80-\xff]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16)}`)
@@ -184,6 +196,6 @@ function formatLimitName({ name }: LimitSubject): string {
 /** Describes the user or key prefix that a limit applies to, escaped for use in an error message. */
 export function describeLimitTarget(subject: LimitSubject): string {
   if (subject.name === "") return "all keys";
-  const quoted = printable(JSON.stringify(formatLimitName(subject)));
+  const quoted = escapeUnprintable(JSON.stringify(formatPrefixOrUserName(subject)));
   return `the ${subject.scope} ${quoted.replaceAll(/\\(\\x[89a-f][\da-f])/g, "$1")}`;
 }

@@ -11,85 +11,90 @@
  */
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
-import { isInRange, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
-import { QUOTA_MEASURES, type Limit, type QuotaMeasure } from "../../engine/kv/limits.ts";
+import { isInRange, onlyKeyOf, singleKeyRange, type KeyRange } from "../../engine/kv/key-range.ts";
+import { QUOTA_KINDS, type UsageLimit, type QuotaKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ProposalQuotaGate, ReleaseQuota } from "../../routing/forward-handler.ts";
-import { RETRY_LATER } from "../../routing/leader-link.ts";
-import { describeLimitTarget, type LimitTally } from "./limit-tally.ts";
+import { QUOTA_UNDECIDED_RETRY_LATER } from "../../routing/leader-link.ts";
+import { describeLimitTarget, type LimitViolationTracker } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import {
-  grossGrowth,
-  effectOfPredictedBranch,
-  netGrowth,
+  grossQuotaUsageIncrease,
+  effectIfAppliedNow,
+  netQuotaUsageChange,
   effectOfAllBranches,
   type WriteEffect,
   type QuotaUsageDelta,
   growthIfAllKeysNew,
 } from "./write-effect.ts";
 
-export interface QuotaGateParts {
+export interface QuotaGateDependencies {
   readonly node: Pick<Node, "status" | "termAt" | "appliedIndex">;
   readonly machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying" | "isDuplicate">;
   readonly usage: Pick<QuotaUsage, "usageUnderPrefix">;
-  readonly tally: Pick<LimitTally, "recordHit">;
+  readonly limitViolationTracker: Pick<LimitViolationTracker, "recordViolation">;
 }
 
 type QuotaVerdict = "admitted" | "later" | "refused";
 
 export class QuotaGate implements ProposalQuotaGate {
-  readonly #parts: QuotaGateParts;
-  #lastSeenLimits: readonly Limit[] = [];
-  #quotaLimits: readonly Limit[] = [];
+  readonly #dependencies: QuotaGateDependencies;
+  #lastSeenLimits: readonly UsageLimit[] = [];
+  #limitsWithQuotas: readonly UsageLimit[] = [];
   readonly #inFlightWrites = new Set<WriteEffect>();
   /**
    * A cache of the keys and bytes that in-flight writes may add under each quota. Cleared when a write ends or the
    * store changes.
    */
-  readonly #inFlightGrowth = new Map<Limit, QuotaUsageDelta>();
-  #growthCacheRevision = 0;
+  readonly #reservedUsageByLimit = new Map<UsageLimit, QuotaUsageDelta>();
+  #reservedUsageCachedAtRevision = 0;
 
-  constructor(parts: QuotaGateParts) {
-    this.#parts = parts;
+  constructor(parts: QuotaGateDependencies) {
+    this.#dependencies = parts;
   }
 
-  get isActive(): boolean {
-    const { limits } = this.#parts.machine.clusterInfo;
+  get hasAnyQuota(): boolean {
+    const { limits } = this.#dependencies.machine.clusterInfo;
     if (limits !== this.#lastSeenLimits) {
       this.#lastSeenLimits = limits;
       // Check longer prefixes first, so that an error names the most specific quota.
-      this.#quotaLimits = limits
-        .filter((limit) => QUOTA_MEASURES.some((quota) => limit[quota] !== undefined))
+      this.#limitsWithQuotas = limits
+        .filter((limit) => QUOTA_KINDS.some((quota) => limit[quota] !== undefined))
         .toReversed();
     }
-    return this.#quotaLimits.length > 0;
+    return this.#limitsWithQuotas.length > 0;
   }
 
-  admit(bytes: Buffer): ReleaseQuota | string {
+  reserveQuotaOrRefuse(bytes: Buffer): ReleaseQuota | string {
     const command = decodeCommand(bytes);
     const effect = effectOfAllBranches(command);
-    const limits = this.#quotaLimits.filter(({ name }) =>
-      effect.putBytesByKey.keys().some((key) => key.startsWith(name)),
+    const limits = this.#limitsWithQuotas.filter(({ name }) =>
+      effect.writtenBytesByKey.keys().some((key) => key.startsWith(name)),
     );
     const refusal = limits.length === 0 ? null : this.#checkAllQuotas(command, effect, limits);
     if (refusal !== null) return refusal;
     this.#inFlightWrites.add(effect);
     for (const limit of limits) {
-      const reserved = this.#inFlightGrowth.get(limit);
+      const reserved = this.#reservedUsageByLimit.get(limit);
       if (reserved !== undefined)
-        grossGrowth(this.#parts.machine.store, limit.name, effect.putBytesByKey, reserved);
+        grossQuotaUsageIncrease(
+          this.#dependencies.machine.store,
+          limit.name,
+          effect.writtenBytesByKey,
+          reserved,
+        );
     }
     return () => {
       this.#inFlightWrites.delete(effect);
-      this.#inFlightGrowth.clear();
+      this.#reservedUsageByLimit.clear();
     };
   }
 
-  #checkAllQuotas(command: Command, possible: WriteEffect, limits: readonly Limit[]): string | null {
-    const { machine, usage, tally } = this.#parts;
+  #checkAllQuotas(command: Command, possible: WriteEffect, limits: readonly UsageLimit[]): string | null {
+    const { machine, usage, limitViolationTracker } = this.#dependencies;
     const verdicts = limits.flatMap((limit) =>
-      QUOTA_MEASURES.filter((quota) => limit[quota] !== undefined).map((quota) => ({
+      QUOTA_KINDS.filter((quota) => limit[quota] !== undefined).map((quota) => ({
         limit,
         quota,
         verdict: this.#checkQuota(command, possible, limit, quota),
@@ -103,28 +108,28 @@ export class QuotaGate implements ProposalQuotaGate {
       enforced === undefined &&
       verdicts.some(({ limit, verdict }) => verdict === "later" && !limit.isDryRun)
     )
-      return RETRY_LATER;
-    for (const { limit, quota } of exceeded) tally.recordHit(limit, quota);
+      return QUOTA_UNDECIDED_RETRY_LATER;
+    for (const { limit, quota } of exceeded) limitViolationTracker.recordViolation(limit, quota);
     if (enforced === undefined) return null;
     const { limit, quota } = enforced;
-    const added = netGrowth(
+    const added = netQuotaUsageChange(
       machine.store,
       limit.name,
-      effectOfPredictedBranch(machine.store, command, possible),
+      effectIfAppliedNow(machine.store, command, possible),
     )[quota];
     return `quota exceeded: the limit for ${describeLimitTarget(limit)} is ${limit[quota]} ${quota}, and ${usage.usageUnderPrefix(limit.name, quota)} are in use. The write would add ${added}. Delete keys, or change it with "raftkv limit set"`;
   }
 
-  #checkQuota(command: Command, possible: WriteEffect, limit: Limit, quota: QuotaMeasure): QuotaVerdict {
-    const { node, machine, usage } = this.#parts;
+  #checkQuota(command: Command, possible: WriteEffect, limit: UsageLimit, quota: QuotaKind): QuotaVerdict {
+    const { node, machine, usage } = this.#dependencies;
     const { store } = machine;
     // A new leader cannot judge the usage until it has applied the entries of earlier terms.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
-    const most = grossGrowth(store, limit.name, possible.putBytesByKey)[quota];
+    const most = grossQuotaUsageIncrease(store, limit.name, possible.writtenBytesByKey)[quota];
     // A put that overwrites a key normally needs no more quota. But a partly applied entry may have deleted the key,
     // although the store still shows it, and in-flight writes may already use the freed quota. The put would then
     // create the key again, and could exceed the quota.
-    const mayBeSpent = machine.isApplying && this.#inFlightGrowthForLimit(limit)[quota] > 0;
+    const mayBeSpent = machine.isApplying && this.#usageReservedByInFlightWrites(limit)[quota] > 0;
     if (most === 0 && !mayBeSpent)
       return this.#mayReuseFreedQuota(possible, limit, quota) ? "later" : "admitted";
     const used = usage.usageUnderPrefix(limit.name, quota);
@@ -136,10 +141,10 @@ export class QuotaGate implements ProposalQuotaGate {
       return growthIfAllKeysNew(limit.name, [possible, ...this.#inFlightWrites])[quota] <= remainingQuota
         ? "admitted"
         : "later";
-    const unreserved = remainingQuota - this.#inFlightGrowthForLimit(limit)[quota];
+    const unreserved = remainingQuota - this.#usageReservedByInFlightWrites(limit)[quota];
     if (most <= unreserved) return "admitted";
-    const likely = effectOfPredictedBranch(store, command, possible);
-    const growth = netGrowth(store, limit.name, likely)[quota];
+    const likely = effectIfAppliedNow(store, command, possible);
+    const growth = netQuotaUsageChange(store, limit.name, likely)[quota];
     if (growth > 0 && growth > remainingQuota) return "refused";
     // A dry run must not delay the write. Return "refused" instead, which a dry run only counts and logs.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
@@ -148,7 +153,7 @@ export class QuotaGate implements ProposalQuotaGate {
     const relied = [
       ...possible.comparedRanges,
       ...likely.deletedRanges,
-      ...likely.putBytesByKey.keys().map(singleKey),
+      ...likely.writtenBytesByKey.keys().map(singleKeyRange),
     ];
     return relied.some((range) => this.#hasInFlightWrite(range)) ? "later" : "admitted";
   }
@@ -158,28 +163,29 @@ export class QuotaGate implements ProposalQuotaGate {
    * admitted only because it frees space by shrinking or deleting a key. Putting that key again would take the space
    * back.
    */
-  #mayReuseFreedQuota({ putBytesByKey }: WriteEffect, limit: Limit, quota: QuotaMeasure): boolean {
-    const reserved = this.#inFlightGrowthForLimit(limit)[quota];
+  #mayReuseFreedQuota({ writtenBytesByKey }: WriteEffect, limit: UsageLimit, quota: QuotaKind): boolean {
+    const reserved = this.#usageReservedByInFlightWrites(limit)[quota];
     if (reserved === 0) return false;
     const remainingQuota =
-      (limit[quota] ?? Infinity) - (this.#parts.usage.usageUnderPrefix(limit.name, quota) ?? 0);
+      (limit[quota] ?? Infinity) - (this.#dependencies.usage.usageUnderPrefix(limit.name, quota) ?? 0);
     return (
-      reserved > remainingQuota && putBytesByKey.keys().some((key) => this.#hasInFlightWrite(singleKey(key)))
+      reserved > remainingQuota &&
+      writtenBytesByKey.keys().some((key) => this.#hasInFlightWrite(singleKeyRange(key)))
     );
   }
 
-  #inFlightGrowthForLimit(limit: Limit): QuotaUsageDelta {
-    const { store } = this.#parts.machine;
-    if (store.revision !== this.#growthCacheRevision) this.#inFlightGrowth.clear();
-    this.#growthCacheRevision = store.revision;
-    const known = this.#inFlightGrowth.get(limit);
+  #usageReservedByInFlightWrites(limit: UsageLimit): QuotaUsageDelta {
+    const { store } = this.#dependencies.machine;
+    if (store.revision !== this.#reservedUsageCachedAtRevision) this.#reservedUsageByLimit.clear();
+    this.#reservedUsageCachedAtRevision = store.revision;
+    const known = this.#reservedUsageByLimit.get(limit);
     if (known !== undefined) return known;
-    const largest: WriteEffect["putBytesByKey"] = new Map();
-    for (const { putBytesByKey } of this.#inFlightWrites)
-      for (const [key, bytes] of putBytesByKey)
+    const largest: WriteEffect["writtenBytesByKey"] = new Map();
+    for (const { writtenBytesByKey } of this.#inFlightWrites)
+      for (const [key, bytes] of writtenBytesByKey)
         if (key.startsWith(limit.name)) largest.set(key, Math.max(bytes, largest.get(key) ?? 0));
-    const reserved = grossGrowth(store, limit.name, largest);
-    this.#inFlightGrowth.set(limit, reserved);
+    const reserved = grossQuotaUsageIncrease(store, limit.name, largest);
+    this.#reservedUsageByLimit.set(limit, reserved);
     return reserved;
   }
 
@@ -188,10 +194,10 @@ export class QuotaGate implements ProposalQuotaGate {
     return this.#inFlightWrites
       .values()
       .some(
-        ({ putBytesByKey, deletedRanges }) =>
+        ({ writtenBytesByKey, deletedRanges }) =>
           (only === null
-            ? putBytesByKey.keys().some((key) => isInRange(key, range))
-            : putBytesByKey.has(only)) ||
+            ? writtenBytesByKey.keys().some((key) => isInRange(key, range))
+            : writtenBytesByKey.has(only)) ||
           deletedRanges.some((each) => isInRange(each.start, range) || isInRange(range.start, each)),
       );
   }

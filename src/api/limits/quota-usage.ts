@@ -5,7 +5,7 @@
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { prefixKeyRange } from "../../engine/kv/key-range.ts";
-import type { Limit, QuotaMeasure } from "../../engine/kv/limits.ts";
+import type { UsageLimit, QuotaKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
@@ -20,7 +20,7 @@ interface PrefixUsage {
 export class QuotaUsage {
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">;
   #store: StoreReader | null = null;
-  #lastSeenLimits: readonly Limit[] | null = null;
+  #lastSeenLimits: readonly UsageLimit[] | null = null;
   #prefixUsages: readonly PrefixUsage[] = [];
   #isScanning = false;
 
@@ -32,7 +32,7 @@ export class QuotaUsage {
    * Returns the number of keys or bytes in use under a prefix. For bytes, returns null if the prefix has no byte quota
    * or its initial scan is still running.
    */
-  usageUnderPrefix(prefix: ByteString, quota: QuotaMeasure): number | null {
+  usageUnderPrefix(prefix: ByteString, quota: QuotaKind): number | null {
     const { store } = this.#machine;
     if (quota === "keys") return store.count(prefixKeyRange(prefix));
     const sum = store === this.#store ? this.#prefixUsages.find((each) => each.prefix === prefix) : undefined;
@@ -57,7 +57,7 @@ export class QuotaUsage {
     this.#trackLimits(this.#machine.store, []);
   }
 
-  #trackLimits(store: StoreReader, limits: readonly Limit[]): void {
+  #trackLimits(store: StoreReader, limits: readonly UsageLimit[]): void {
     const kept = store === this.#store ? this.#prefixUsages : [];
     const sums = limits
       .filter(({ bytes }) => bytes !== undefined)

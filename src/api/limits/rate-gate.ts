@@ -4,13 +4,13 @@
  */
 import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
-import type { RateMeasure } from "../../engine/kv/limits.ts";
+import type { RateLimitKind } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { grpcErrorWithReason, etcdError } from "../../net/wire/etcd-errors.ts";
-import { announceDelay, BACKLOG_FULL_HEADER } from "./delay-notice.ts";
+import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "./delay-notice.ts";
 import { describeLimitTarget } from "./limit-tally.ts";
 import type { RateReservation } from "./rate-reservation.ts";
 import type { RateQueue } from "./rate-queue.ts";
@@ -34,45 +34,45 @@ const MAX_WAITING_BYTES = 64 * 1024 * 1024;
  * The request bytes that each rate limit may queue even when MAX_WAITING_BYTES is used up, so that a flood on one limit
  * cannot starve the others. The total is capped at twice MAX_WAITING_BYTES.
  */
-const GUARANTEED_QUEUE_BYTES = 4 * 1024 * 1024;
+const GUARANTEED_QUEUE_BYTES_PER_LIMIT = 4 * 1024 * 1024;
 
 /**
  * A call that still waits for a rate limit is rejected shortly before its deadline. The margin is a third of the call's
  * timeout, but at most this long.
  */
-const MAX_DEADLINE_MARGIN_MS = 2000;
+const MAX_REJECT_BEFORE_DEADLINE_MS = 2000;
 
-const RATE_UNIT_NAMES: Readonly<Record<RateMeasure, string>> = {
+const RATE_UNIT_NAMES: Readonly<Record<RateLimitKind, string>> = {
   writesPerSecond: "writes",
   writeBytesPerSecond: "written bytes",
   readsPerSecond: "reads",
   readBytesPerSecond: "read bytes",
 };
 
-export interface RateGateParts {
+export interface RateGateDependencies {
   readonly rateLimiter: MemberRateLimiter;
   readonly machine: Pick<StateReader, "store">;
   readonly requestLimits: RequestLimits;
-  readonly rights: Pick<Authorizer, "mayAccessKeys" | "userOf" | "historyVisibilityOf">;
+  readonly authorizer: Pick<Authorizer, "mayAccessKeys" | "userOf" | "historyVisibilityOf">;
   readonly clock: Clock;
 }
 
 export class RateGate {
-  readonly parts: RateGateParts;
+  readonly dependencies: RateGateDependencies;
   /** The waiting calls and their total size. Only RateLimitedCall uses these fields. */
   readonly waitingCalls = new Set<RateLimitedCall>();
-  waitingBytes = 0;
+  queuedRequestBytes = 0;
 
-  constructor(parts: RateGateParts) {
-    this.parts = parts;
+  constructor(parts: RateGateDependencies) {
+    this.dependencies = parts;
   }
 
   /**
    * Returns the method with rate limits applied. Requests are decoded on `turns`, the work queue of the port that
    * serves the method.
    */
-  wrap(path: string, method: Method, turns: TurnQueue): Method {
-    const { rateLimiter, requestLimits } = this.parts;
+  wrap(path: string, method: Method, turns: FairScheduler): Method {
+    const { rateLimiter, requestLimits } = this.dependencies;
     const rpc = METHODS.get(path);
     if (rpc?.format.keys === undefined || rpc.unrated) return method;
     const route = { gate: this, rpc, decode: cachingRequestDecoder(rpc, requestLimits), turnQueue: turns };
@@ -90,7 +90,7 @@ interface RateLimitedMethod {
   readonly gate: RateGate;
   readonly rpc: MethodDeclaration;
   readonly decode: Decoder<unknown>;
-  readonly turnQueue: TurnQueue;
+  readonly turnQueue: FairScheduler;
 }
 
 class RateLimitedCall implements CallHandler {
@@ -180,16 +180,18 @@ class RateLimitedCall implements CallHandler {
    */
   #createReservation(request: Buffer): RateReservation | null {
     const [{ gate, rpc, decode }, call] = [this.#method, this.#call];
-    const { rateLimiter, rights, machine } = gate.parts;
+    const { rateLimiter, authorizer, machine } = gate.dependencies;
     const keys = keysOfRequest(rpc, decode, call, request);
     if (keys === null) return null;
     const reservationWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
-      rateLimiter.createReservation(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
+      rateLimiter.createReservation(requestCostOf(keys, machine.store, visible), () =>
+        authorizer.userOf(call),
+      );
     try {
       const reservation = reservationWithin(null);
-      if (reservation === null || !rights.mayAccessKeys(call, keys)) return null;
+      if (reservation === null || !authorizer.mayAccessKeys(call, keys)) return null;
       if (!keys.isFiltered || keys.operation?.kind !== "range") return reservation;
-      return reservationWithin(rights.historyVisibilityOf(call, keys.operation.range).readableRanges);
+      return reservationWithin(authorizer.historyVisibilityOf(call, keys.operation.range).readableRanges);
     } catch (error) {
       if (error instanceof GrpcError) return null;
       throw error;
@@ -199,37 +201,38 @@ class RateLimitedCall implements CallHandler {
   #waitForRateLimit(request: Buffer, reservation: RateReservation): void {
     const call = this.#call;
     const { gate } = this.#method;
-    const bytes = gate.waitingBytes + CALL_OVERHEAD_BYTES + request.length;
-    const isCrowded = bytes > MAX_WAITING_BYTES || call.header(BACKLOG_FULL_HEADER) !== null;
+    const bytes = gate.queuedRequestBytes + CALL_OVERHEAD_BYTES + request.length;
+    const isCrowded = bytes > MAX_WAITING_BYTES || call.header(TOO_MANY_DELAYED_CALLS_HEADER) !== null;
     const hasUsedReserve =
-      (reservation.blockingQueueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > GUARANTEED_QUEUE_BYTES;
+      (reservation.currentWaitQueueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) >
+      GUARANTEED_QUEUE_BYTES_PER_LIMIT;
     if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_WAITING_BYTES)) {
-      reservation.logQueueOverflow();
+      reservation.warnThatQueueIsFull();
       return this.#rejectAsRateLimited("has too many waiting calls");
     }
     gate.waitingCalls.add(this);
-    call.record.rateLimitDelay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };
+    call.record.rateLimitedPeriod = { beganMs: gate.dependencies.clock.nowMs(), endedMs: null };
     // Drop the decoded request while the call waits, because the memory budget does not cover it.
     call.record.decodedRequest = null;
     // Copy a small request, so that it does not keep the whole socket buffer alive.
     if (request.buffer.byteLength > 2 * request.length) this.#heldRequest = Buffer.from(request);
-    gate.waitingBytes = bytes;
+    gate.queuedRequestBytes = bytes;
     call.chargeMemory(-request.length);
     call.memory.releaseRequestMemory();
-    announceDelay(call);
+    notifyClientOfRateLimitDelay(call);
     const { remainingMs } = call;
     if (remainingMs === null) return;
     // Reject the call well before its deadline. The error needs time to reach the client, and a call that is admitted
     // at the last moment needs time to run. The margin must also cover a burst, in which calls arrive late and
     // thousands of rejections are sent together.
-    const marginMs = Math.min(MAX_DEADLINE_MARGIN_MS, remainingMs / 3);
-    this.#deadlineTimer = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
+    const marginMs = Math.min(MAX_REJECT_BEFORE_DEADLINE_MS, remainingMs / 3);
+    this.#deadlineTimer = gate.dependencies.clock.setTimer(remainingMs - marginMs, () =>
       this.#rejectAsRateLimited("has delayed the call until its deadline"),
     );
   }
 
   #rejectAsRateLimited(why: string): void {
-    const queue = this.#reservation?.blockingQueue ?? null;
+    const queue = this.#reservation?.currentWaitQueue ?? null;
     if (queue !== null) this.refuse(rateLimitError(queue, why));
   }
 
@@ -240,8 +243,8 @@ class RateLimitedCall implements CallHandler {
     if (request === null || call.isOver) return this.onCancelled();
     this.#isAdmitted = true;
     if (reservation !== null) {
-      if (call.record.rateLimitDelay !== null)
-        call.record.rateLimitDelay.endedMs = this.#method.gate.parts.clock.nowMs();
+      if (call.record.rateLimitedPeriod !== null)
+        call.record.rateLimitedPeriod.endedMs = this.#method.gate.dependencies.clock.nowMs();
       const { onEnded } = call;
       call.record.onBytesSent = (bytes) => reservation.chargeResponseBytes(bytes);
       call.onEnded = (status) => {
@@ -265,7 +268,7 @@ class RateLimitedCall implements CallHandler {
     const { gate } = this.#method;
     this.#heldRequest = null;
     this.#deadlineTimer?.cancel();
-    if (gate.waitingCalls.delete(this)) gate.waitingBytes -= CALL_OVERHEAD_BYTES + request.length;
+    if (gate.waitingCalls.delete(this)) gate.queuedRequestBytes -= CALL_OVERHEAD_BYTES + request.length;
     else this.#call.chargeMemory(-request.length);
     return request;
   }

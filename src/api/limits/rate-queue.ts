@@ -10,7 +10,7 @@
  * Example: at 100 writes per second, a full bucket holds 20 tokens. A transaction of 50 writes is admitted and leaves
  * -30, so the next write waits 300 ms.
  */
-import type { Limit, RateMeasure } from "../../engine/kv/limits.ts";
+import type { UsageLimit, RateLimitKind } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
 /** The bucket's capacity, as the time that it takes to fill. */
@@ -25,24 +25,24 @@ const ARRIVAL_ORDER_TOLERANCE_MS = 150;
  * A call is large if the bucket needs longer than this to refill the call's cost. A large call always waits for older
  * calls at other members, because otherwise every member would admit a large call at the same time.
  */
-const LARGE_CALL_MIN_REFILL_MS = 100;
+const MAX_REFILL_MS_FOR_SMALL_CALL = 100;
 
 /**
  * Calls of at least this size are spaced out even if tokens are available, because a burst of them would stall other
  * clients. The pause after such a call is half the time needed to refill its cost.
  */
-const MIN_PACED_CALL_BYTES = 256 * 1024;
-const MAX_PACING_DELAY_MS = 25;
+const MIN_BYTES_TO_PAUSE_AFTER_CALL = 256 * 1024;
+const MAX_PAUSE_BETWEEN_CALLS_MS = 25;
 
 /** How long another member's report of its waiting calls stays valid. */
 const PEER_REPORT_TTL_MS = 300;
 
 /**
  * The maximum number of admitted calls whose response size is not known yet. A call stops counting after
- * `UNKNOWN_SIZE_CALL_EXPIRY_MS`, because its client may have stopped reading.
+ * `MAX_WAIT_FOR_RESPONSE_SIZE_MS`, because its client may have stopped reading.
  */
-const MAX_UNKNOWN_SIZE_CALLS = 4;
-const UNKNOWN_SIZE_CALL_EXPIRY_MS = 1000;
+const MAX_CALLS_AWAITING_RESPONSE_SIZE = 4;
+const MAX_WAIT_FOR_RESPONSE_SIZE_MS = 1000;
 
 /** Reported usage is averaged over this many whole seconds. */
 const USAGE_WINDOW_SECONDS = 3;
@@ -76,11 +76,11 @@ export interface MemberIdAndClock {
 }
 
 export class RateQueue {
-  readonly measure: RateMeasure;
-  #limit: Limit;
+  readonly measure: RateLimitKind;
+  #limit: UsageLimit;
   readonly #memberId: number;
   readonly #clock: Clock;
-  readonly #onReportDue: () => void;
+  readonly #onUsageReportDue: () => void;
   #tokenBalance: number;
   #refilledAtMs: number;
   #admissionPausedUntilMs = 0;
@@ -96,24 +96,24 @@ export class RateQueue {
    * For each other member that has reported waiting calls: when its oldest call began to wait (`sinceMs`), and when the
    * report expires (`untilMs`).
    */
-  readonly #oldestWaiterByPeer = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
+  readonly #longestWaitByMemberId = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /**
    * The admitted calls whose response size is still unknown. The value is the time at which the call stops counting
-   * towards MAX_UNKNOWN_SIZE_CALLS.
+   * towards MAX_CALLS_AWAITING_RESPONSE_SIZE.
    */
-  readonly #expiryByUnknownSizeCall = new Map<RateQueueWaiter, number>();
+  readonly #responseSizeDeadlineByCall = new Map<RateQueueWaiter, number>();
   #lastResponseBytes: number | null = null;
   /** The tokens used in each recent second. */
   readonly #usageBySecond = new Map<number, number>();
-  #unreportedUsage = 0;
-  #hasReportedWaiters = false;
+  #tokensSpentSinceLastReport = 0;
+  #lastReportHadWaiters = false;
   #admissionTimer: Timer | null = null;
   #isLimitRemoved = false;
 
   /** `onReportDue` is called when there is usage to report to the other members. */
   constructor(
-    limit: Limit,
-    rate: RateMeasure,
+    limit: UsageLimit,
+    rate: RateLimitKind,
     { memberId, clock }: MemberIdAndClock,
     onReportDue: () => void,
   ) {
@@ -121,17 +121,17 @@ export class RateQueue {
     this.measure = rate;
     this.#memberId = memberId;
     this.#clock = clock;
-    this.#onReportDue = onReportDue;
+    this.#onUsageReportDue = onReportDue;
     this.#tokenBalance = BURST_WINDOW_MS * this.#tokensPerMs;
     this.#refilledAtMs = clock.nowMs();
   }
 
-  get limit(): Limit {
+  get limit(): UsageLimit {
     return this.#limit;
   }
 
   /** Applies an updated limit. Changing the rate refills the bucket. null removes the limit and lets all calls pass. */
-  updateLimit(limit: Limit | null): void {
+  updateLimit(limit: UsageLimit | null): void {
     const former = this.#limit;
     this.#limit = limit ?? former;
     this.#isLimitRemoved = limit === null;
@@ -141,7 +141,7 @@ export class RateQueue {
   }
 
   /** Returns the milliseconds that the bucket needs to refill by `amount`. */
-  refillMsFor(amount: number | null): number {
+  msNeededToRefill(amount: number | null): number {
     return (amount ?? this.#lastResponseBytes ?? 0) / this.#tokensPerMs;
   }
 
@@ -164,7 +164,7 @@ export class RateQueue {
    */
   chargeCall(waiter: RateQueueWaiter): number {
     if (waiter.tokenCost === null)
-      this.#expiryByUnknownSizeCall.set(waiter, this.#clock.nowMs() + UNKNOWN_SIZE_CALL_EXPIRY_MS);
+      this.#responseSizeDeadlineByCall.set(waiter, this.#clock.nowMs() + MAX_WAIT_FOR_RESPONSE_SIZE_MS);
     const amount = waiter.tokenCost ?? this.#lastResponseBytes ?? 0;
     this.spendTokens(amount);
 
@@ -174,7 +174,7 @@ export class RateQueue {
   add(waiter: RateQueueWaiter): void {
     this.#waiters.add(waiter);
     if (this.#waitersByPriority[waiter.priority ?? 0].add(waiter).size === 1) this.#scheduleAdmission(0);
-    this.#onReportDue();
+    this.#onUsageReportDue();
   }
 
   remove(waiter: RateQueueWaiter): void {
@@ -185,18 +185,18 @@ export class RateQueue {
   /** Records the actual size of a response, or 0 if there was none. */
   recordResponseSize(waiter: RateQueueWaiter, bytes: number): void {
     if (bytes > 0) this.#lastResponseBytes = bytes;
-    if (this.#expiryByUnknownSizeCall.delete(waiter)) this.#scheduleAdmission(0);
+    if (this.#responseSizeDeadlineByCall.delete(waiter)) this.#scheduleAdmission(0);
   }
 
   /** Takes `amount` from the bucket. A negative amount is a refund. */
   spendTokens(amount: number): void {
     this.#refillAndDeduct(amount);
     this.recordUsage(amount);
-    if (amount >= MIN_PACED_CALL_BYTES)
+    if (amount >= MIN_BYTES_TO_PAUSE_AFTER_CALL)
       this.#admissionPausedUntilMs =
-        this.#refilledAtMs + Math.min(MAX_PACING_DELAY_MS, this.refillMsFor(amount) / 2);
-    this.#unreportedUsage += amount;
-    this.#onReportDue();
+        this.#refilledAtMs + Math.min(MAX_PAUSE_BETWEEN_CALLS_MS, this.msNeededToRefill(amount) / 2);
+    this.#tokensSpentSinceLastReport += amount;
+    this.#onUsageReportDue();
     if (amount < 0) this.#scheduleAdmission(0);
   }
 
@@ -221,19 +221,19 @@ export class RateQueue {
   /** Returns the usage to send to the other members, or null if there is nothing new. */
   takeUsageReport(): RateLimitUsage | null {
     const [first] = this.#waiters;
-    const spent = this.#unreportedUsage;
-    if (spent === 0 && first === undefined && !this.#hasReportedWaiters) return null;
-    this.#unreportedUsage = 0;
-    this.#hasReportedWaiters = first !== undefined;
+    const spent = this.#tokensSpentSinceLastReport;
+    if (spent === 0 && first === undefined && !this.#lastReportHadWaiters) return null;
+    this.#tokensSpentSinceLastReport = 0;
+    this.#lastReportHadWaiters = first !== undefined;
     return { spent, waitedMs: first && Math.floor(this.#clock.nowMs() - first.enqueuedAtMs) };
   }
 
-  receiveReport(member: number, { spent, waitedMs }: RateLimitUsage): void {
+  receivePeerUsageReport(member: number, { spent, waitedMs }: RateLimitUsage): void {
     const nowMs = this.#clock.nowMs();
     this.#refillAndDeduct(spent);
-    if (waitedMs === undefined) this.#oldestWaiterByPeer.delete(member);
+    if (waitedMs === undefined) this.#longestWaitByMemberId.delete(member);
     else
-      this.#oldestWaiterByPeer.set(member, {
+      this.#longestWaitByMemberId.set(member, {
         sinceMs: nowMs - waitedMs,
         untilMs: nowMs + PEER_REPORT_TTL_MS,
       });
@@ -256,11 +256,11 @@ export class RateQueue {
    * Returns the next deletion that may skip the queue. Returns undefined if no deletion is waiting, or if there is no
    * call to overtake, either here or at another member.
    */
-  #nextPrioritizedDelete(nowMs: number): RateQueueWaiter | undefined {
+  #nextDeleteCallToSkipQueue(nowMs: number): RateQueueWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
       this.#waiters.size > lane.size ||
-      this.#oldestWaiterByPeer.values().some(({ untilMs }) => untilMs > nowMs);
+      this.#longestWaitByMemberId.values().some(({ untilMs }) => untilMs > nowMs);
     return isFlooded ? lane.values().next().value : undefined;
   }
 
@@ -268,19 +268,20 @@ export class RateQueue {
   #msUntilAdmission({ tokenCost, enqueuedAtMs }: RateQueueWaiter): number {
     const nowMs = this.#clock.nowMs();
     this.#refillAndDeduct(0);
-    const lackMs = this.#refillMsReservedForPeers(nowMs) - this.#tokenBalance / this.#tokensPerMs;
+    const lackMs = this.#msOfTokensReservedForPeers(nowMs) - this.#tokenBalance / this.#tokensPerMs;
     if (lackMs >= 0) return Math.max(1, lackMs);
     if (this.#limit.isDryRun) return 0;
     if (nowMs < this.#admissionPausedUntilMs) return this.#admissionPausedUntilMs - nowMs;
-    const slackMs = this.refillMsFor(tokenCost) > LARGE_CALL_MIN_REFILL_MS ? 0 : ARRIVAL_ORDER_TOLERANCE_MS;
-    for (const other of this.#oldestWaiterByPeer.values())
+    const slackMs =
+      this.msNeededToRefill(tokenCost) > MAX_REFILL_MS_FOR_SMALL_CALL ? 0 : ARRIVAL_ORDER_TOLERANCE_MS;
+    for (const other of this.#longestWaitByMemberId.values())
       if (other.untilMs > nowMs && other.sinceMs + slackMs < enqueuedAtMs) return other.untilMs - nowMs;
     if (tokenCost !== null) return 0;
-    for (const [waiter, untilMs] of this.#expiryByUnknownSizeCall)
-      if (untilMs <= nowMs) this.#expiryByUnknownSizeCall.delete(waiter);
-    const [untilMs = nowMs] = this.#expiryByUnknownSizeCall.values();
-    return this.#expiryByUnknownSizeCall.size <
-      (this.#lastResponseBytes === null ? 1 : MAX_UNKNOWN_SIZE_CALLS)
+    for (const [waiter, untilMs] of this.#responseSizeDeadlineByCall)
+      if (untilMs <= nowMs) this.#responseSizeDeadlineByCall.delete(waiter);
+    const [untilMs = nowMs] = this.#responseSizeDeadlineByCall.values();
+    return this.#responseSizeDeadlineByCall.size <
+      (this.#lastResponseBytes === null ? 1 : MAX_CALLS_AWAITING_RESPONSE_SIZE)
       ? 0
       : untilMs - nowMs;
   }
@@ -290,9 +291,9 @@ export class RateQueue {
    * time. Among the members with waiting calls, a higher id leaves more tokens, so the members take turns. Otherwise
    * they would all spend the same tokens at once, and calls would be admitted in bursts.
    */
-  #refillMsReservedForPeers(nowMs: number): number {
+  #msOfTokensReservedForPeers(nowMs: number): number {
     let [waiting, lower] = [1, 0];
-    for (const [id, { untilMs }] of this.#oldestWaiterByPeer) {
+    for (const [id, { untilMs }] of this.#longestWaitByMemberId) {
       if (untilMs <= nowMs) continue;
       waiting += 1;
       if (id < this.#memberId) lower += 1;
@@ -311,7 +312,7 @@ export class RateQueue {
     for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
       const isFree = this.#isLimitRemoved || this.#limit.isDryRun;
       const nowMs = this.#clock.nowMs();
-      const deletion = this.#nextPrioritizedDelete(nowMs);
+      const deletion = this.#nextDeleteCallToSkipQueue(nowMs);
       const overtakingMs =
         deletion === undefined ? Infinity : Math.ceil(this.#nextPriorityAdmissionAtMs - nowMs);
       const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#msUntilAdmission(first));
@@ -319,7 +320,7 @@ export class RateQueue {
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       if (overtakingMs <= 0)
         this.#nextPriorityAdmissionAtMs =
-          nowMs + 2 * (1 + this.#oldestWaiterByPeer.size) * this.refillMsFor(waiter.tokenCost);
+          nowMs + 2 * (1 + this.#longestWaitByMemberId.size) * this.msNeededToRefill(waiter.tokenCost);
       this.#waiters.delete(waiter);
       this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
       waiter.onAdmitted(isFree ? 0 : this.chargeCall(waiter));

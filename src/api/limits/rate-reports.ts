@@ -7,7 +7,7 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import type { RateUsageReport, MemberRateLimiter } from "./rates.ts";
 import type { Handler } from "../calls/pipeline.ts";
-import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
+import type { MessageToSend, RatesReport } from "../../net/wire/wire.ts";
 
 const REPORT_RATES_RPC = services.KeyValueStore.ReportRates;
 
@@ -48,12 +48,12 @@ export class RateUsageExchange {
       clusterId,
       from: memberId,
       uses,
-    } satisfies Outgoing<RatesReport>);
+    } satisfies MessageToSend<RatesReport>);
     const members = otherMembers();
     this.#disconnectAllExcept(members);
     for (const { id: to, address } of members) {
       const peer = this.#peers.get(to) ?? {
-        client: new RpcClient("KeyValueStore", address, dialer.expectingMember({ clusterId, id: to })),
+        client: new RpcClient("KeyValueStore", address, dialer.withExpectedMember({ clusterId, id: to })),
         inFlightReportCount: 0,
       };
       this.#peers.set(to, peer);
@@ -71,11 +71,11 @@ export class RateUsageExchange {
   }
 
   /** Returns the handler for the reports of the other members. */
-  createReportHandler(rates: MemberRateLimiter): Handler<RatesReport> {
+  createUsageReportHandler(rates: MemberRateLimiter): Handler<RatesReport> {
     return async ({ clusterId, from, uses }) => {
       if (clusterId !== this.#options.clusterId)
         throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
-      rates.receiveReport(
+      rates.receivePeerUsageReport(
         from,
         uses.map(({ name, spent, waitedMs }) => ({ name: name.toString("latin1"), spent, waitedMs })),
       );

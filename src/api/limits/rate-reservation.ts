@@ -1,6 +1,6 @@
 /** Acquires a call's tokens from each rate limit that applies to the call, one limit after another. */
 import type { Clock } from "../../base/clock.ts";
-import type { LimitTally } from "./limit-tally.ts";
+import type { LimitViolationTracker } from "./limit-tally.ts";
 import type { RateQueue, RateQueueWaiter } from "./rate-queue.ts";
 
 export interface RateLimitCharge extends Pick<RateQueueWaiter, "tokenCost" | "priority"> {
@@ -11,36 +11,36 @@ interface QueuedCharge extends RateQueueWaiter, RateLimitCharge {
   spentTokens: number;
 }
 
-interface ReservationParts {
+interface ReservationDependencies {
   readonly clock: Clock;
-  readonly tally: Pick<LimitTally, "recordHit" | "logQueueOverflow">;
+  readonly limitViolationTracker: Pick<LimitViolationTracker, "recordViolation" | "warnThatQueueIsFull">;
 }
 
 export class RateReservation {
   readonly #remainingCharges: RateLimitCharge[];
-  readonly #parts: ReservationParts;
+  readonly #dependencies: ReservationDependencies;
   readonly #paidCharges: QueuedCharge[] = [];
   /**
    * The queues of dry-run limits that would have delayed the call. The size of the response must still be added to
    * their usage statistics.
    */
-  readonly #dryRunQueues: RateQueue[] = [];
+  readonly #queuesOfExceededDryRunLimits: RateQueue[] = [];
   #queuedCharge: QueuedCharge | null = null;
   #responseBytes = 0;
   #isFinished = false;
 
-  constructor(charges: RateLimitCharge[], parts: ReservationParts) {
+  constructor(charges: RateLimitCharge[], parts: ReservationDependencies) {
     this.#remainingCharges = charges;
-    this.#parts = parts;
+    this.#dependencies = parts;
   }
 
   /** The queue in which the call is waiting, or null. */
-  get blockingQueue(): RateQueue | null {
+  get currentWaitQueue(): RateQueue | null {
     return this.#queuedCharge?.queue ?? null;
   }
 
   /** The number of calls of the same priority in the queue where this call waits. */
-  get blockingQueueLength(): number {
+  get currentWaitQueueLength(): number {
     return this.#queuedCharge?.queue.queueLengthFor(this.#queuedCharge) ?? 0;
   }
 
@@ -59,7 +59,7 @@ export class RateReservation {
         queue,
         tokenCost,
         priority,
-        enqueuedAtMs: this.#parts.clock.nowMs(),
+        enqueuedAtMs: this.#dependencies.clock.nowMs(),
         spentTokens: 0,
         onAdmitted: (spent) => {
           queuedCharge.spentTokens = spent;
@@ -73,9 +73,9 @@ export class RateReservation {
         this.#paidCharges.push(queuedCharge);
         continue;
       }
-      this.#parts.tally.recordHit(queue.limit, queue.measure);
+      this.#dependencies.limitViolationTracker.recordViolation(queue.limit, queue.measure);
       if (queue.limit.isDryRun) {
-        if (tokenCost === null) this.#dryRunQueues.push(queue);
+        if (tokenCost === null) this.#queuesOfExceededDryRunLimits.push(queue);
         else queue.recordUsage(tokenCost);
         continue;
       }
@@ -87,10 +87,13 @@ export class RateReservation {
   }
 
   /** Logs that the call is refused because its rate limit's queue is full. */
-  logQueueOverflow(): void {
-    const { blockingQueue } = this;
-    if (blockingQueue !== null)
-      this.#parts.tally.logQueueOverflow(blockingQueue.limit, blockingQueue.measure);
+  warnThatQueueIsFull(): void {
+    const { currentWaitQueue } = this;
+    if (currentWaitQueue !== null)
+      this.#dependencies.limitViolationTracker.warnThatQueueIsFull(
+        currentWaitQueue.limit,
+        currentWaitQueue.measure,
+      );
   }
 
   /** Removes a call that will not be served from its queue, and refunds its charges. */
@@ -106,7 +109,7 @@ export class RateReservation {
   /** Charges for response bytes. A negative count refunds bytes that the client never read. */
   chargeResponseBytes(bytes: number): void {
     this.#responseBytes += bytes;
-    for (const queue of this.#dryRunQueues) queue.recordUsage(bytes);
+    for (const queue of this.#queuesOfExceededDryRunLimits) queue.recordUsage(bytes);
     for (const charge of this.#paidCharges) {
       if (charge.tokenCost !== null || (this.#responseBytes <= charge.spentTokens && !this.#isFinished))
         continue;

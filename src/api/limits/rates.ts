@@ -1,14 +1,19 @@
 /** A member's rate limits: selects those that apply to a call, and exchanges usage reports with the other members. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { prefixKeyRange, type KeyRange } from "../../engine/kv/key-range.ts";
-import { RATE_MEASURES, subjectId, type Limit, type RateMeasure } from "../../engine/kv/limits.ts";
+import {
+  RATE_LIMIT_KINDS,
+  limitSubjectId,
+  type UsageLimit,
+  type RateLimitKind,
+} from "../../engine/kv/limits.ts";
 import { tokensForRequest, type RequestCost, isWriteRate } from "./request-cost.ts";
-import type { LimitTally } from "./limit-tally.ts";
+import type { LimitViolationTracker } from "./limit-tally.ts";
 import { RateReservation, type RateLimitCharge } from "./rate-reservation.ts";
 import { RateQueue, type MemberIdAndClock, type RateLimitUsage } from "./rate-queue.ts";
 
 /** The minimum interval between usage reports to the other members. A member without rate-limited calls sends none. */
-const REPORT_INTERVAL_MS = 50;
+const MIN_USAGE_BROADCAST_INTERVAL_MS = 50;
 
 export interface RateUsageReport extends RateLimitUsage {
   /** Identifies the rate limit: its measure, such as "writesPerSecond", and its user or prefix. */
@@ -16,43 +21,43 @@ export interface RateUsageReport extends RateLimitUsage {
 }
 
 export interface MemberRateLimiterOptions extends MemberIdAndClock {
-  readonly tally: Pick<LimitTally, "recordHit" | "logQueueOverflow">;
+  readonly limitViolationTracker: Pick<LimitViolationTracker, "recordViolation" | "warnThatQueueIsFull">;
   /** Sends this member's rate limit usage to the other members. Delivery is not guaranteed. */
   readonly broadcastUsage: (uses: readonly RateUsageReport[]) => void;
 }
 
-interface ScopedQueue {
+interface RateQueueWithKeyRange {
   readonly queue: RateQueue;
   /** The keys under the limit's prefix, or null for a per-user limit. */
   readonly range: KeyRange | null;
 }
 
-function rateLimitId(limit: Limit, rate: RateMeasure): ByteString {
-  return `${rate} ${subjectId(limit)}`;
+function rateLimitId(limit: UsageLimit, rate: RateLimitKind): ByteString {
+  return `${rate} ${limitSubjectId(limit)}`;
 }
 
 export class MemberRateLimiter {
   /** Whether no rate limit is configured. */
   hasNoLimits = true;
   readonly #options: MemberRateLimiterOptions;
-  #limits: readonly Limit[] = [];
-  #queuesByLimitId = new Map<ByteString, ScopedQueue>();
+  #limits: readonly UsageLimit[] = [];
+  #queuesByLimitId = new Map<ByteString, RateQueueWithKeyRange>();
   #isReportScheduled = false;
-  #reportedAtMs = -Infinity;
+  #lastUsageBroadcastAtMs = -Infinity;
 
   constructor(parts: MemberRateLimiterOptions) {
     this.#options = parts;
   }
 
   /** Updates the queues to match the limits that this member has applied. */
-  setLimits(limits: readonly Limit[]): void {
+  setLimits(limits: readonly UsageLimit[]): void {
     if (limits === this.#limits) return;
     const former = this.#queuesByLimitId;
     this.#limits = limits;
     this.#queuesByLimitId = new Map();
     for (const limit of limits) {
       const range = limit.scope === "prefix" ? prefixKeyRange(limit.name) : null;
-      for (const rate of RATE_MEASURES.filter((each) => limit[each] !== undefined)) {
+      for (const rate of RATE_LIMIT_KINDS.filter((each) => limit[each] !== undefined)) {
         const name = rateLimitId(limit, rate);
         const queue =
           former.get(name)?.queue ??
@@ -85,34 +90,37 @@ export class MemberRateLimiter {
     if (charges.length === 0) return null;
     // Wait for the tightest limit first. A flood of calls is then held back before it takes tokens from looser limits,
     // which other clients may share.
-    charges.sort((a, b) => b.queue.refillMsFor(b.tokenCost) - a.queue.refillMsFor(a.tokenCost));
+    charges.sort((a, b) => b.queue.msNeededToRefill(b.tokenCost) - a.queue.msNeededToRefill(a.tokenCost));
     return new RateReservation(charges, this.#options);
   }
 
   /** Returns this member's usage per second of a rate limit, or null if that limit does not exist. */
-  usagePerSecond(limit: Limit, rate: RateMeasure): number | null {
+  usagePerSecond(limit: UsageLimit, rate: RateLimitKind): number | null {
     return this.#queuesByLimitId.get(rateLimitId(limit, rate))?.queue.usagePerSecond ?? null;
   }
 
   /** Charges another member's reported usage to the local token buckets. */
-  receiveReport(member: number, uses: readonly RateUsageReport[]): void {
-    for (const use of uses) this.#queuesByLimitId.get(use.name)?.queue.receiveReport(member, use);
+  receivePeerUsageReport(member: number, uses: readonly RateUsageReport[]): void {
+    for (const use of uses) this.#queuesByLimitId.get(use.name)?.queue.receivePeerUsageReport(member, use);
   }
 
   #scheduleUsageReport(): void {
     const { clock, broadcastUsage } = this.#options;
     if (this.#isReportScheduled) return;
     this.#isReportScheduled = true;
-    clock.setTimer(Math.max(0, this.#reportedAtMs + REPORT_INTERVAL_MS - clock.nowMs()), () => {
-      this.#isReportScheduled = false;
-      const uses = [...this.#queuesByLimitId].flatMap(([name, { queue }]) => {
-        const use = queue.takeUsageReport();
-        return use === null ? [] : [{ ...use, name }];
-      });
-      if (uses.length === 0) return;
-      this.#reportedAtMs = clock.nowMs();
-      this.#scheduleUsageReport();
-      broadcastUsage(uses);
-    });
+    clock.setTimer(
+      Math.max(0, this.#lastUsageBroadcastAtMs + MIN_USAGE_BROADCAST_INTERVAL_MS - clock.nowMs()),
+      () => {
+        this.#isReportScheduled = false;
+        const uses = [...this.#queuesByLimitId].flatMap(([name, { queue }]) => {
+          const use = queue.takeUsageReport();
+          return use === null ? [] : [{ ...use, name }];
+        });
+        if (uses.length === 0) return;
+        this.#lastUsageBroadcastAtMs = clock.nowMs();
+        this.#scheduleUsageReport();
+        broadcastUsage(uses);
+      },
+    );
   }
 }

@@ -1,7 +1,7 @@
 /** Computes how much a request counts against rate limits. */
 import type { ByteString } from "../../base/byte-string.ts";
-import { onlyKeyOf, singleKey, type KeyRange, intersection } from "../../engine/kv/key-range.ts";
-import type { RateMeasure } from "../../engine/kv/limits.ts";
+import { onlyKeyOf, singleKeyRange, type KeyRange, intersection } from "../../engine/kv/key-range.ts";
+import type { RateLimitKind } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
@@ -13,7 +13,7 @@ export interface ChargedAccess {
   /** The keys accessed, or null if the request names no keys. In that case only per-user limits apply. */
   readonly range: KeyRange | null;
   /** The size of the key and value, or null if it is known only from the response. */
-  readonly bytes: number | null;
+  readonly keyValueBytesIfKnown: number | null;
 }
 
 export interface RequestCost {
@@ -21,7 +21,7 @@ export interface RequestCost {
    * The reads and writes of each branch that the request may take, such as a transaction's success and failure
    * branches. Only the most expensive branch is charged.
    */
-  readonly branches: readonly (readonly ChargedAccess[])[];
+  readonly accessesByTxnBranch: readonly (readonly ChargedAccess[])[];
   /** The call's priority in the queues of write limits. */
   readonly priority?: RateQueuePriority;
 }
@@ -40,21 +40,21 @@ const HEALTH_CHECK_KEY_PATTERN = /(?:^|\/)health$/;
  * response. `within` is the limit's key range, or null for a per-user limit.
  */
 export function tokensForRequest(
-  { branches }: RequestCost,
-  rate: RateMeasure,
+  { accessesByTxnBranch }: RequestCost,
+  rate: RateLimitKind,
   within: KeyRange | null,
 ): number | null {
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
   let most = 0;
-  for (const branch of branches) {
+  for (const branch of accessesByTxnBranch) {
     let sum = 0;
-    for (const { isWrite, range, bytes } of branch) {
+    for (const { isWrite, range, keyValueBytesIfKnown } of branch) {
       if (
         isWrite !== isWriteRate(rate) ||
         (within !== null && (range === null || !rangesOverlap(range, within)))
       )
         continue;
-      const amount = isOfCalls ? 1 : bytes;
+      const amount = isOfCalls ? 1 : keyValueBytesIfKnown;
       if (amount === null) return null;
       sum += amount;
     }
@@ -63,7 +63,7 @@ export function tokensForRequest(
   return most;
 }
 
-export function isWriteRate(rate: RateMeasure): boolean {
+export function isWriteRate(rate: RateLimitKind): boolean {
   return rate === "writesPerSecond" || rate === "writeBytesPerSecond";
 }
 
@@ -80,16 +80,20 @@ export function requestCostOf(
   store: Store,
   visible: readonly KeyRange[] | null = null,
 ): RequestCost {
-  if (operation === null) return { branches: [[{ isWrite: true, range: null, bytes: 0 }]] };
+  if (operation === null)
+    return { accessesByTxnBranch: [[{ isWrite: true, range: null, keyValueBytesIfKnown: 0 }]] };
   if (isFiltered && operation.kind === "range")
     return {
-      branches: (visible ?? [operation.range]).map((each) => [
-        readAccessOf(intersection(each, operation.range)),
+      accessesByTxnBranch: (visible ?? [operation.range]).map((each) => [
+        chargedAccessForRead(intersection(each, operation.range)),
       ]),
     };
   const isOfRange = operation.kind === "delete" && onlyKeyOf(operation.range) === null;
   const isDeletion = containsOperationKind(operation, "delete") && !containsOperationKind(operation, "put");
-  return { branches: accessesByBranch(operation, store), priority: isOfRange ? 2 : isDeletion ? 1 : 0 };
+  return {
+    accessesByTxnBranch: accessesByBranch(operation, store),
+    priority: isOfRange ? 2 : isDeletion ? 1 : 0,
+  };
 }
 
 function containsOperationKind(operation: KvOperation, kind: KvOperation["kind"]): boolean {
@@ -97,17 +101,20 @@ function containsOperationKind(operation: KvOperation, kind: KvOperation["kind"]
   return [...operation.success, ...operation.failure].some((each) => containsOperationKind(each, kind));
 }
 
-function accessesByBranch(operation: KvOperation, store: Store): RequestCost["branches"] {
+function accessesByBranch(operation: KvOperation, store: Store): RequestCost["accessesByTxnBranch"] {
   if (operation.kind !== "transaction") return [listChargedAccesses(operation, store)];
   const success = operation.success.flatMap((each) => listChargedAccesses(each, store));
   const failure = operation.failure.flatMap((each) => listChargedAccesses(each, store));
   // If the success branch writes, do not charge for single-key reads in the failure branch. Kubernetes sends its writes
   // as "put, or else get" transactions, and they must not wait for a read limit behind a flood of range reads.
   if (success.some(({ isWrite }) => isWrite))
-    return [success, failure.filter(({ isWrite, bytes }) => isWrite || bytes === null)];
+    return [
+      success,
+      failure.filter(({ isWrite, keyValueBytesIfKnown }) => isWrite || keyValueBytesIfKnown === null),
+    ];
   const isReadOnly = !failure.some(({ isWrite }) => isWrite);
   const compared = isReadOnly
-    ? operation.compare.map(({ range }) => [{ isWrite: false, range, bytes: 0 }])
+    ? operation.compare.map(({ range }) => [{ isWrite: false, range, keyValueBytesIfKnown: 0 }])
     : [];
   return [success, failure, ...compared];
 }
@@ -119,19 +126,20 @@ function listChargedAccesses(operation: KvOperation, store: Store): ChargedAcces
   if (operation.kind === "put") {
     const { key, value } = operation;
     const bytes = value === null ? storedKeyValueBytes(key, store) : key.length + value.length;
-    return [{ isWrite: true, range: singleKey(key), bytes }];
+    return [{ isWrite: true, range: singleKeyRange(key), keyValueBytesIfKnown: bytes }];
   }
   const { range } = operation;
-  if (operation.kind === "delete") return [{ isWrite: true, range, bytes: range.start.length }];
+  if (operation.kind === "delete")
+    return [{ isWrite: true, range, keyValueBytesIfKnown: range.start.length }];
   const key = onlyKeyOf(range);
-  if (key === null || operation.revision > 0) return [readAccessOf(range)];
+  if (key === null || operation.revision > 0) return [chargedAccessForRead(range)];
   if (HEALTH_CHECK_KEY_PATTERN.test(key) && storedKeyValueBytes(key, store) === key.length) return [];
   const bytes = operation.keysOnly || operation.countOnly ? key.length : storedKeyValueBytes(key, store);
-  return [{ isWrite: false, range, bytes }];
+  return [{ isWrite: false, range, keyValueBytesIfKnown: bytes }];
 }
 
-function readAccessOf(range: KeyRange): ChargedAccess {
-  return { isWrite: false, range, bytes: null };
+function chargedAccessForRead(range: KeyRange): ChargedAccess {
+  return { isWrite: false, range, keyValueBytesIfKnown: null };
 }
 
 function storedKeyValueBytes(key: ByteString, store: Store): number {

@@ -4,24 +4,24 @@
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
-import { DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
 import { prefixKeyRange, type KeyRange } from "../../engine/kv/key-range.ts";
-import type { QuotaMeasure } from "../../engine/kv/limits.ts";
+import type { QuotaKind } from "../../engine/kv/limits.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
-import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
+import { operationsThatWouldRun } from "../../engine/kv/txn/transaction-run.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
 /** The most deleted keys that are scanned to predict how much quota a write frees. Scanning more would stall the leader. */
-const MAX_COUNTED_DELETED_KEYS = 10_000;
+const MAX_KEYS_SCANNED_FOR_FREED_QUOTA = 10_000;
 /** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
-const MAX_BRANCH_PREDICTION_STEPS = 4;
+const MAX_STEPS_TO_PREDICT_TXN_BRANCH = 4;
 
-export type QuotaUsageDelta = Record<QuotaMeasure, number>;
+export type QuotaUsageDelta = Record<QuotaKind, number>;
 
 export interface WriteEffect {
   /** Maps each key that is put to the size of that key plus its value. */
-  readonly putBytesByKey: Map<ByteString, number>;
+  readonly writtenBytesByKey: Map<ByteString, number>;
   readonly deletedRanges: KeyRange[];
   readonly comparedRanges: KeyRange[];
 }
@@ -32,7 +32,7 @@ export function effectOfAllBranches(command: Command): WriteEffect {
   const effect = collectWriteEffect([]);
   for (const put of possiblePuts(command)) {
     const value = put.valueBytes ?? put.value;
-    if (value !== null) effect.putBytesByKey.set(put.key, put.key.length + value.length);
+    if (value !== null) effect.writtenBytesByKey.set(put.key, put.key.length + value.length);
   }
   return effect;
 }
@@ -41,11 +41,7 @@ export function effectOfAllBranches(command: Command): WriteEffect {
  * Returns the effect that a command would have now. For a transaction, the comparisons are evaluated to predict which
  * branches run.
  */
-export function effectOfPredictedBranch(
-  store: StoreReader,
-  command: Command,
-  possible: WriteEffect,
-): WriteEffect {
+export function effectIfAppliedNow(store: StoreReader, command: Command, possible: WriteEffect): WriteEffect {
   if (command.kind !== "operation" || command.operation.kind !== "transaction") return possible;
   const run = {
     store,
@@ -53,32 +49,35 @@ export function effectOfPredictedBranch(
     readRevision: store.revision,
     maxResultKeys: Infinity,
   };
-  const steps = chosenOperations(run, command.operation);
+  const steps = operationsThatWouldRun(run, command.operation);
   try {
-    for (let count = 0; count < MAX_BRANCH_PREDICTION_STEPS; count++) {
+    for (let count = 0; count < MAX_STEPS_TO_PREDICT_TXN_BRANCH; count++) {
       const step = steps.next();
       if (step.done === true) return collectWriteEffect(step.value);
     }
   } catch (error) {
-    if (!(error instanceof DamagedValue)) throw error;
+    if (!(error instanceof DamagedValueError)) throw error;
   }
   // The branch could not be predicted, so assume the worst case: no key is deleted and no value shrinks.
   const puts = Array.from(
-    possible.putBytesByKey,
+    possible.writtenBytesByKey,
     ([key, bytes]) => [key, Math.max(bytes, storedKeyValueBytes(store, key))] as const,
   );
-  return { ...possible, putBytesByKey: new Map(puts), deletedRanges: [] };
+  return { ...possible, writtenBytesByKey: new Map(puts), deletedRanges: [] };
 }
 
 function collectWriteEffect(
   operations: readonly KvOperation[],
-  effect: WriteEffect = { putBytesByKey: new Map(), deletedRanges: [], comparedRanges: [] },
+  effect: WriteEffect = { writtenBytesByKey: new Map(), deletedRanges: [], comparedRanges: [] },
 ): WriteEffect {
   for (const operation of operations) {
     if (operation.kind === "delete") effect.deletedRanges.push(operation.range);
     else if (operation.kind === "put" && operation.value !== null) {
       const { key, value } = operation;
-      effect.putBytesByKey.set(key, Math.max(effect.putBytesByKey.get(key) ?? 0, key.length + value.length));
+      effect.writtenBytesByKey.set(
+        key,
+        Math.max(effect.writtenBytesByKey.get(key) ?? 0, key.length + value.length),
+      );
     } else if (operation.kind === "transaction") {
       for (const { range } of operation.compare) effect.comparedRanges.push(range);
       collectWriteEffect([...operation.success, ...operation.failure], effect);
@@ -88,10 +87,10 @@ function collectWriteEffect(
 }
 
 /** Returns the keys and bytes that the puts add under a prefix. A put that shrinks a value counts as zero. */
-export function grossGrowth(
+export function grossQuotaUsageIncrease(
   store: StoreReader,
   prefix: ByteString,
-  puts: WriteEffect["putBytesByKey"],
+  puts: WriteEffect["writtenBytesByKey"],
   sum: QuotaUsageDelta = { keys: 0, bytes: 0 },
 ): QuotaUsageDelta {
   for (const [key, bytes] of puts) {
@@ -106,20 +105,20 @@ export function grossGrowth(
 /** Returns the keys and bytes that the puts would add under a prefix if none of their keys existed. */
 export function growthIfAllKeysNew(prefix: ByteString, effects: readonly WriteEffect[]): QuotaUsageDelta {
   const puts = effects
-    .flatMap((effect) => [...effect.putBytesByKey])
+    .flatMap((effect) => [...effect.writtenBytesByKey])
     .filter(([key]) => key.startsWith(prefix));
   return { keys: puts.length, bytes: puts.reduce((sum, [, bytes]) => sum + bytes, 0) };
 }
 
 /** Returns the keys and bytes that a write adds under a prefix, minus those that it frees. */
-export function netGrowth(
+export function netQuotaUsageChange(
   store: StoreReader,
   prefix: ByteString,
-  { putBytesByKey, deletedRanges }: WriteEffect,
+  { writtenBytesByKey, deletedRanges }: WriteEffect,
 ): QuotaUsageDelta {
-  const after = new Map(putBytesByKey);
+  const after = new Map(writtenBytesByKey);
   const within = prefixKeyRange(prefix);
-  let left = MAX_COUNTED_DELETED_KEYS;
+  let left = MAX_KEYS_SCANNED_FOR_FREED_QUOTA;
   for (const range of deletedRanges) {
     const start = range.start > within.start ? range.start : within.start;
     const end =

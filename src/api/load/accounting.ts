@@ -5,11 +5,11 @@
  * 50.
  */
 import type { Clock, Timer } from "../../base/clock.ts";
-import { COST_WEIGHTS, loadOfCall, accessedKeyPrefix, loadByPrefix } from "./call-cost.ts";
+import { COST_WEIGHTS, loadOfCall, accessedKeyPrefix, splitLoadByKeyPrefix } from "./call-cost.ts";
 import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall, FinishedCallPublisher } from "./finished-calls.ts";
 import { LoadTables, type LoadWindow } from "./load-tables.ts";
-import { MAX_TOP_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
+import { TOP_COMMAND_MAX_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
 import { METHODS } from "../../net/methods.ts";
 import { summarizeKeyOperation } from "./key-uses.ts";
 
@@ -18,22 +18,22 @@ import { summarizeKeyOperation } from "./key-uses.ts";
  * with more calls than this, sampling begins with the first call. In every second, this many failed calls are also
  * exempt from sampling.
  */
-const SAMPLE_ABOVE_CALLS_PER_SECOND = 1000;
+const CALLS_PER_SECOND_BEFORE_SAMPLING = 1000;
 const DEFAULT_CALLS_PER_SAMPLE = 16;
-/** The target sample size for a second that follows one with more than SAMPLE_ABOVE_CALLS_PER_SECOND calls. */
+/** The target sample size for a second that follows one with more than CALLS_PER_SECOND_BEFORE_SAMPLING calls. */
 const TARGET_SAMPLES_PER_SECOND = 200;
 /** A call of at least this size is always counted, because counting is cheap compared with serving it. */
-const SAMPLE_BELOW_CALL_BYTES = 32 * 1024;
+const MIN_CALL_BYTES_TO_ALWAYS_COUNT = 32 * 1024;
 
-/** The load tables of the last `seconds` seconds keep up to `rows` rows each. Older tables are cut to MAX_ROWS_IN_OLD_TABLES. */
-const RECENT_TABLE_LIMITS = { seconds: 6, rows: 256 };
-const MAX_ROWS_IN_OLD_TABLES = 64;
+/** The load tables of the last `seconds` seconds keep up to `rows` rows each. Older tables are cut to MAX_ROWS_IN_OLDER_LOAD_TABLES. */
+const RECENT_LOAD_TABLE_LIMITS = { seconds: 6, rows: 256 };
+const MAX_ROWS_IN_OLDER_LOAD_TABLES = 64;
 
 /** If more watches than this are open, their load per key prefix is estimated from a sample of the watches. */
-const SAMPLE_ABOVE_WATCH_COUNT = 4000;
+const MAX_WATCHES_COUNTED_EXACTLY = 4000;
 
-export interface LoadAccountingParts {
-  readonly finishedCalls: FinishedCallPublisher;
+export interface LoadAccountingDependencies {
+  readonly finishedCallPublisher: FinishedCallPublisher;
   readonly clock: Pick<Clock, "setTimer">;
   /** Returns the wall-clock time. Load is counted per wall-clock second, so that all members report on the same period. */
   readonly timeOfDay: () => number;
@@ -44,31 +44,31 @@ export interface LoadAccountingParts {
 interface PerSecondBucket {
   readonly epochSecond: number;
   readonly tables: LoadTables;
-  isCollected: boolean;
+  isAddedToMinuteTotals: boolean;
 }
 
 export class LoadAccounting {
-  readonly #parts: LoadAccountingParts;
+  readonly #dependencies: LoadAccountingDependencies;
   readonly #startMs: number;
   #perSecondBuckets: readonly PerSecondBucket[] = [];
   /** The tables of the current second, or null before its first call. */
   #currentSecondTables: LoadTables | null = null;
   #endOfSecondTimer: Timer | null = null;
-  #callsLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
-  #failuresLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
+  #callsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
+  #failedCallsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
   #callsThisSecond = 0;
   #callsPerSample = DEFAULT_CALLS_PER_SAMPLE;
   #callsUntilNextSample = 1;
 
-  constructor(parts: LoadAccountingParts) {
-    this.#parts = parts;
+  constructor(parts: LoadAccountingDependencies) {
+    this.#dependencies = parts;
     this.#startMs = parts.timeOfDay();
-    parts.finishedCalls.listen((finished) => this.#sampleCall(finished));
+    parts.finishedCallPublisher.addListener((finished) => this.#sampleCall(finished));
   }
 
   /** Returns the load of the last `seconds` whole seconds and the current one, including open watches. */
   recentLoad(seconds: number): LoadWindow {
-    const nowMs = this.#parts.timeOfDay();
+    const nowMs = this.#dependencies.timeOfDay();
     const now = Math.floor(nowMs / 1000);
     const tables = new LoadTables();
     for (const second of this.#perSecondBuckets)
@@ -85,9 +85,9 @@ export class LoadAccounting {
    */
   collectNewLoadInto(tables: LoadTables, isLast: boolean): void {
     for (const second of this.#perSecondBuckets) {
-      if (second.isCollected || (second.tables === this.#currentSecondTables && !isLast)) continue;
+      if (second.isAddedToMinuteTotals || (second.tables === this.#currentSecondTables && !isLast)) continue;
       tables.addAll(second.tables);
-      second.isCollected = true;
+      second.isAddedToMinuteTotals = true;
     }
   }
 
@@ -100,75 +100,82 @@ export class LoadAccounting {
 
   #sampleCall(finished: FinishedCall): void {
     this.#callsThisSecond += 1;
-    if (this.#callsLeftBeforeSampling > 0) this.#callsLeftBeforeSampling -= 1;
-    else if (finished.hasFailed && this.#failuresLeftBeforeSampling > 0)
-      this.#failuresLeftBeforeSampling -= 1;
+    if (this.#callsLeftToCountExactly > 0) this.#callsLeftToCountExactly -= 1;
+    else if (finished.hasFailed && this.#failedCallsLeftToCountExactly > 0)
+      this.#failedCallsLeftToCountExactly -= 1;
     else if (
-      finished.bytesIn + finished.bytesOut < SAMPLE_BELOW_CALL_BYTES &&
-      finished.call.record.yieldCount === 0
+      finished.bytesIn + finished.bytesOut < MIN_CALL_BYTES_TO_ALWAYS_COUNT &&
+      finished.call.record.timesYieldedToOtherCalls === 0
     ) {
       this.#callsUntilNextSample -= 1;
       if (this.#callsUntilNextSample > 0) return;
       // Randomise the sampling interval: a fixed one could always miss one of several alternating clients.
-      this.#callsUntilNextSample = this.#parts.randomInt(1, 2 * this.#callsPerSample - 1);
+      this.#callsUntilNextSample = this.#dependencies.randomInt(1, 2 * this.#callsPerSample - 1);
       return this.#recordCall(finished, this.#callsPerSample);
     }
     this.#recordCall(finished, 1);
   }
 
   #recordCall(finished: FinishedCall, times: number): void {
-    const tables = this.#currentSecondTables ?? this.#beginSecond();
-    const { path } = finished;
-    const rpc = METHODS.get(path);
+    const tables = this.#currentSecondTables ?? this.#openTablesForCurrentSecond();
+    const { methodPath } = finished;
+    const rpc = METHODS.get(methodPath);
     if (rpc?.uncounted) return;
     const uses = finished.keyOperations();
     const load = loadOfCall(finished, uses);
-    const example = { method: rpc?.name ?? path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
-    tables.addClient(finished.client(), example, load, times);
-    for (const [prefix, share] of loadByPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
-    if (this.#callsLeftBeforeSampling === 0) tables.total.isEstimate = true;
+    const example = {
+      method: rpc?.name ?? methodPath.slice(methodPath.lastIndexOf("/") + 1),
+      key: uses[0]?.key ?? "",
+    };
+    tables.addLoadOfClient(finished.client(), example, load, times);
+    for (const [prefix, share] of splitLoadByKeyPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
+    if (this.#callsLeftToCountExactly === 0) tables.total.isEstimate = true;
   }
 
-  #beginSecond(): LoadTables {
-    const nowMs = this.#parts.timeOfDay();
+  #openTablesForCurrentSecond(): LoadTables {
+    const nowMs = this.#dependencies.timeOfDay();
     const number = Math.floor(nowMs / 1000);
     const past = this.#perSecondBuckets.filter(
-      (each) => each.epochSecond >= number - MAX_TOP_SAMPLING_SECONDS && each.epochSecond <= number,
+      (each) => each.epochSecond >= number - TOP_COMMAND_MAX_SAMPLING_SECONDS && each.epochSecond <= number,
     );
     // If the timer fired early, the newest bucket still belongs to the current second, so keep using it.
     const last = past.at(-1);
-    const second = last?.epochSecond === number && !last.isCollected ? past.pop() : undefined;
+    const second = last?.epochSecond === number && !last.isAddedToMinuteTotals ? past.pop() : undefined;
     for (const each of past)
       each.tables.shrink(
-        each.epochSecond >= number - RECENT_TABLE_LIMITS.seconds
-          ? RECENT_TABLE_LIMITS.rows
-          : MAX_ROWS_IN_OLD_TABLES,
+        each.epochSecond >= number - RECENT_LOAD_TABLE_LIMITS.seconds
+          ? RECENT_LOAD_TABLE_LIMITS.rows
+          : MAX_ROWS_IN_OLDER_LOAD_TABLES,
       );
     const tables = second?.tables ?? new LoadTables();
-    this.#perSecondBuckets = [...past, { epochSecond: number, tables, isCollected: false }];
+    this.#perSecondBuckets = [...past, { epochSecond: number, tables, isAddedToMinuteTotals: false }];
     this.#currentSecondTables = tables;
-    this.#endOfSecondTimer = this.#parts.clock.setTimer(1000 - (nowMs % 1000), () => this.#endSecond());
+    this.#endOfSecondTimer = this.#dependencies.clock.setTimer(1000 - (nowMs % 1000), () =>
+      this.#endSecond(),
+    );
     return tables;
   }
 
   #endSecond(): void {
-    const isBusy = this.#callsThisSecond > SAMPLE_ABOVE_CALLS_PER_SECOND;
+    const isBusy = this.#callsThisSecond > CALLS_PER_SECOND_BEFORE_SAMPLING;
     this.#callsPerSample = isBusy
       ? Math.ceil(this.#callsThisSecond / TARGET_SAMPLES_PER_SECOND)
       : DEFAULT_CALLS_PER_SAMPLE;
-    this.#callsLeftBeforeSampling = isBusy ? 0 : SAMPLE_ABOVE_CALLS_PER_SECOND;
-    this.#failuresLeftBeforeSampling = SAMPLE_ABOVE_CALLS_PER_SECOND;
+    this.#callsLeftToCountExactly = isBusy ? 0 : CALLS_PER_SECOND_BEFORE_SAMPLING;
+    this.#failedCallsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
     this.#callsThisSecond = 0;
     this.#currentSecondTables = null;
     // Only the timer at the end of a second can switch sampling off again. Begin the next second now, so that this
     // timer runs even if no call arrives.
-    if (isBusy) this.#beginSecond();
+    if (isBusy) this.#openTablesForCurrentSecond();
   }
 
   addOpenWatchLoad(tables: LoadTables, windowMs: number): void {
-    const { finishedCalls } = this.#parts;
-    const count = finishedCalls.watchStreams.values().reduce((sum, { watches }) => sum + watches.size, 0);
-    const stride = Math.ceil(count / SAMPLE_ABOVE_WATCH_COUNT);
+    const { finishedCallPublisher } = this.#dependencies;
+    const count = finishedCallPublisher.watchStreams
+      .values()
+      .reduce((sum, { watches }) => sum + watches.size, 0);
+    const stride = Math.ceil(count / MAX_WATCHES_COUNTED_EXACTLY);
     const [inStep, lagging] = [0, 1].map((laggingWatches) =>
       Object.assign(new LoadCounters(), {
         watches: 1,
@@ -177,7 +184,7 @@ export class LoadAccounting {
       }),
     ) as [LoadCounters, LoadCounters];
     let seen = 0;
-    for (const { call, watches } of finishedCalls.watchStreams) {
+    for (const { call, watches } of finishedCallPublisher.watchStreams) {
       const load = new LoadCounters();
       let key = "";
       for (const { range, isLagging } of watches.values()) {
@@ -187,8 +194,9 @@ export class LoadAccounting {
         key = accessedKeyPrefix(summarizeKeyOperation("watch", range));
         tables.prefixes.add(key, one, stride);
       }
-      if (load.watches > 0) tables.addClient(finishedCalls.clientOf(call), { method: "Watch", key }, load, 1);
+      if (load.watches > 0)
+        tables.addLoadOfClient(finishedCallPublisher.clientOf(call), { method: "Watch", key }, load, 1);
     }
-    tables.prefixes.isEstimate ||= stride > 1;
+    tables.prefixes.hasMergedRows ||= stride > 1;
   }
 }

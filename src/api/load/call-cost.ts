@@ -26,7 +26,7 @@ export const COST_WEIGHTS = {
 
 export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSummary[]): LoadCounters {
   const { kind, call, status, hasFailed } = finished;
-  const row = METHODS.get(finished.path);
+  const row = METHODS.get(finished.methodPath);
   const load = new LoadCounters();
   // The bytes of a bidirectional stream are counted message by message, so do not count them again when the stream
   // ends.
@@ -51,7 +51,7 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
     COST_WEIGHTS.byteIn * load.bytesIn +
     Math.max(
       COST_WEIGHTS.byteOut * load.bytesOut,
-      kind === "call" ? COST_WEIGHTS.step * call.record.yieldCount : 0,
+      kind === "call" ? COST_WEIGHTS.step * call.record.timesYieldedToOtherCalls : 0,
     );
   return load;
 }
@@ -60,7 +60,7 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
  * Divides a call's load among the key prefixes of its operations. A transaction counts as one call in each key
  * directory, such as /registry/pods/, that it touches.
  */
-export function loadByPrefix(
+export function splitLoadByKeyPrefix(
   load: LoadCounters,
   uses: readonly KeyOperationSummary[],
 ): readonly (readonly [ByteString, LoadCounters])[] {
@@ -81,7 +81,7 @@ export function loadByPrefix(
     share.timeUs = part * load.timeUs;
     share.errors = part * load.errors;
     share.writes = isWrite ? load.writes / writes : 0;
-    share.bytesIn = (load.bytesIn * (use.bytes + 1)) / bytes;
+    share.bytesIn = (load.bytesIn * (use.bytesInRequest + 1)) / bytes;
     share.bytesOut = load.bytesOut * ofAnswer;
     share.cost =
       COST_WEIGHTS.call / operations.length +
@@ -110,7 +110,7 @@ function isNotComparison({ kind }: KeyOperationSummary): boolean {
 }
 
 function totalRequestBytes(uses: readonly KeyOperationSummary[]): number {
-  return uses.reduce((sum, { bytes }) => sum + bytes, 0);
+  return uses.reduce((sum, { bytesInRequest }) => sum + bytesInRequest, 0);
 }
 
 function twoLevelKeyPrefix({ key }: KeyOperationSummary): ByteString {

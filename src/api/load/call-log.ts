@@ -11,15 +11,15 @@ import type { Clock } from "../../base/clock.ts";
 import { methodPathsWhere, RPC } from "../../net/methods.ts";
 import { MAX_EAGER_ENCODE_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
-import type { CallListener, FinishedCall } from "./finished-calls.ts";
-import { isSendingLargeResponse, onResponseSent } from "./long-answers.ts";
+import type { FinishedCallListener, FinishedCall } from "./finished-calls.ts";
+import { isSendingLargeResponse, setResponseSentListener } from "./long-answers.ts";
 import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
 /**
  * Methods that block by design, and are never logged as slow. The frontend's Status method is one of them, because it
  * waits for members that are down.
  */
-const BLOCKING_PATHS = methodPathsWhere(
+const METHOD_PATHS_EXPECTED_TO_BE_SLOW = methodPathsWhere(
   ({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path,
 );
 /** RangeStream is the only stream that should finish quickly, so it too can be logged as slow. */
@@ -28,10 +28,10 @@ const RANGE_STREAM_PATH = RPC.KV.RangeStream.path;
 /** Returns the listener for `FinishedCallPublisher`. `clock` must be the one that has timed the calls. */
 export function createCallLogger(
   log: Pick<Logger, "debug" | "warn">,
-  { callMs, applyMs }: Config["slowLogThresholds"],
+  { callMs, applyMs }: Config["slowCallThresholds"],
   clock: Pick<Clock, "nowMs">,
   isDebug: boolean = isDebugLogged(),
-): CallListener {
+): FinishedCallListener {
   const slowLog = new SlowLog(log, "slow call");
   const leastMs = isDebug ? 0 : Math.min(callMs, applyMs);
 
@@ -54,15 +54,16 @@ export function createCallLogger(
     const { kind, elapsedMs, call } = finished;
     if (kind === "request")
       return isDebug ? log.debug("request on a stream", callLogFields(finished)) : undefined;
-    const { path } = finished;
-    const mayBeSlow = (call.isUnary && !BLOCKING_PATHS.has(path)) || path === RANGE_STREAM_PATH;
+    const { methodPath } = finished;
+    const mayBeSlow =
+      (call.isUnary && !METHOD_PATHS_EXPECTED_TO_BE_SLOW.has(methodPath)) || methodPath === RANGE_STREAM_PATH;
     if (!mayBeSlow && !isDebug) return;
     const endMs = clock.nowMs();
     const times = breakDownLatency(call.record, elapsedMs, endMs);
     const hasKeys = finished.keyOperations().length > 0;
     if (!isLong) return logCall(times, mayBeSlow, hasKeys, () => callLogFields(finished));
     const description = callLogFields(finished);
-    onResponseSent(call, () => {
+    setResponseSentListener(call, () => {
       const sendMs = clock.nowMs() - endMs;
       logCall({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
     });
@@ -80,7 +81,7 @@ export function createCallLogger(
  */
 export function createSlowApplyLogger(
   log: Pick<Logger, "warn">,
-  { applyMs }: Config["slowLogThresholds"],
+  { applyMs }: Config["slowCallThresholds"],
 ): (operation: string, tookMs: number) => void {
   const slowLog = new SlowLog(log, "slow apply");
   const add = (operation: string, tookMs: number): void =>
@@ -109,7 +110,7 @@ interface LatencyBreakdown {
 }
 
 function breakDownLatency(
-  { raftWaitBeganAtMs, raftWaitEndedAtMs, rateLimitDelay: held }: CallRecord,
+  { raftWaitBeganAtMs, raftWaitEndedAtMs, rateLimitedPeriod: held }: CallRecord,
   tookMs: number,
   endMs: number,
 ): LatencyBreakdown {
@@ -132,14 +133,14 @@ function roundedLatencyFields(times: LatencyBreakdown): LogFields {
 
 /** Returns a call's log fields. If it has several operations, only the first one's key is included. */
 function callLogFields(finished: FinishedCall): LogFields {
-  const { path, call, status, bytesIn, bytesOut } = finished;
+  const { methodPath, call, status, bytesIn, bytesOut } = finished;
   const { address, port, user } = finished.client();
   const uses = finished.keyOperations();
   const [first] = uses;
   return {
     client: port === 0 ? address : `${address.includes(":") ? `[${address}]` : address}:${port}`,
     ...(user === "" ? {} : { user: bytesToJson(user) }),
-    method: path,
+    method: methodPath,
     ...(first === undefined ? {} : { key: bytesToJson(first.key) }),
     ...(first?.rangeEnd ? { rangeEnd: bytesToJson(first.rangeEnd) } : {}),
     ...(uses.length > 1 ? { operations: uses.length } : {}),

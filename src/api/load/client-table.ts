@@ -9,7 +9,7 @@ import type { CallingClient } from "./finished-calls.ts";
 import { copyString } from "./prefix-table.ts";
 
 const MAX_ROWS = 1024;
-const MAX_NAME_BYTES = 96;
+const MAX_USER_NAME_OR_KEY_BYTES = 96;
 
 /** A representative call of a client. */
 export interface SampleCall {
@@ -22,26 +22,26 @@ export interface ClientRow extends CallingClient {
   method: string;
   key: ByteString;
   /** The counter of a cost-weighted Boyer-Moore majority vote, which finds the method that causes most of the client's cost. */
-  majorityVoteMargin: number;
+  dominantMethodCostMargin: number;
 }
 
-export class ClientTable {
+export class ClientLoadTable {
   /** Whether rows were dropped. */
-  isEstimate = false;
+  hasDroppedRows = false;
   #rows = new Map<string, ClientRow>();
   /** Caches the most recently used row. Consecutive calls often come from one client, and then need no map lookup. */
-  #lastRow: ClientRow | null = null;
+  #lastUsedRow: ClientRow | null = null;
 
   add(client: CallingClient, example: SampleCall, load: LoadFigures, times = 1): void {
     const row =
-      this.#lastRow !== null && isSameClient(this.#lastRow, client)
-        ? this.#lastRow
+      this.#lastUsedRow !== null && isSameClient(this.#lastUsedRow, client)
+        ? this.#lastUsedRow
         : this.#getOrCreateRow(client);
-    this.#lastRow = row;
+    this.#lastUsedRow = row;
     row.load.add(load, times);
-    row.majorityVoteMargin += (row.method === example.method ? times : -times) * load.cost;
-    if (row.majorityVoteMargin > 0) return;
-    row.majorityVoteMargin = -row.majorityVoteMargin;
+    row.dominantMethodCostMargin += (row.method === example.method ? times : -times) * load.cost;
+    if (row.dominantMethodCostMargin > 0) return;
+    row.dominantMethodCostMargin = -row.dominantMethodCostMargin;
     row.method = example.method;
     row.key = truncateName(example.key);
   }
@@ -52,14 +52,22 @@ export class ClientTable {
     if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
     const { address, port } = client;
     const user = copyString(truncateName(client.user));
-    const row = { address, port, user, load: new LoadCounters(), method: "", key: "", majorityVoteMargin: 0 };
+    const row = {
+      address,
+      port,
+      user,
+      load: new LoadCounters(),
+      method: "",
+      key: "",
+      dominantMethodCostMargin: 0,
+    };
     this.#rows.set(clientRowKey(row), row);
     return row;
   }
 
-  addAll(other: ClientTable): void {
+  addAll(other: ClientLoadTable): void {
     for (const row of other.#rows.values()) this.add(row, row, row.load);
-    this.isEstimate ||= other.isEstimate;
+    this.hasDroppedRows ||= other.hasDroppedRows;
   }
 
   rows(): readonly ClientRow[] {
@@ -69,8 +77,8 @@ export class ClientTable {
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
     this.#rows = new Map(costliestRows(this.rows(), count).map((row) => [clientRowKey(row), row]));
-    this.#lastRow = null;
-    this.isEstimate = true;
+    this.#lastUsedRow = null;
+    this.hasDroppedRows = true;
   }
 }
 
@@ -79,9 +87,11 @@ function isSameClient(one: CallingClient, other: CallingClient): boolean {
 }
 
 function clientRowKey({ address, port, user }: CallingClient): string {
-  return `${address} ${port} ${user.slice(0, MAX_NAME_BYTES)}`;
+  return `${address} ${port} ${user.slice(0, MAX_USER_NAME_OR_KEY_BYTES)}`;
 }
 
 function truncateName(text: ByteString): ByteString {
-  return text.length <= MAX_NAME_BYTES ? text : copyString(text.slice(0, MAX_NAME_BYTES));
+  return text.length <= MAX_USER_NAME_OR_KEY_BYTES
+    ? text
+    : copyString(text.slice(0, MAX_USER_NAME_OR_KEY_BYTES));
 }

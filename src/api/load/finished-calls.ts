@@ -1,7 +1,7 @@
 /** Publishes finished client calls to their listeners: load accounting and the call log. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthGuard } from "../../auth/guard.ts";
-import { cachedIdentityOf, type CallOrigin } from "../../auth/identity.ts";
+import { cachedIdentityOf, type IdentifiableCall } from "../../auth/identity.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
@@ -32,7 +32,7 @@ export interface FinishedCall {
    */
   readonly kind: "call" | "request" | "events";
   /** The gRPC method path, "/package.Service/Method". */
-  readonly path: string;
+  readonly methodPath: string;
   readonly call: ServerCall;
   /** The gRPC status code. */
   readonly status: number;
@@ -47,12 +47,12 @@ export interface FinishedCall {
   keyOperations(): readonly KeyOperationSummary[];
 }
 
-export type CallListener = (finished: FinishedCall) => void;
+export type FinishedCallListener = (finished: FinishedCall) => void;
 
 /** The hooks through which an open stream reports its activity. */
 export type StreamActivityReporter = Pick<FinishedCallPublisher, "reportStreamActivity" | "watchStreams">;
 
-export interface OpenWatches {
+export interface OpenWatchesOfStream {
   readonly call: ServerCall;
   readonly watches: ReadonlyMap<unknown, { readonly range: KeyRange; readonly isLagging: boolean }>;
 }
@@ -60,16 +60,16 @@ export interface OpenWatches {
 const NO_KEY_OPERATIONS: readonly KeyOperationSummary[] = [];
 
 export class FinishedCallPublisher {
-  readonly watchStreams = new Set<OpenWatches>();
-  readonly #guard: Pick<AuthGuard, "authenticator">;
-  readonly #listeners: CallListener[] = [];
-  #reusableCall: ReusableFinishedCall | null = null;
+  readonly watchStreams = new Set<OpenWatchesOfStream>();
+  readonly #authGuard: Pick<AuthGuard, "authenticator">;
+  readonly #listeners: FinishedCallListener[] = [];
+  #reusableCallRecord: ReusableFinishedCall | null = null;
 
   constructor(guard: Pick<AuthGuard, "authenticator">) {
-    this.#guard = guard;
+    this.#authGuard = guard;
   }
 
-  listen(listener: CallListener): void {
+  addListener(listener: FinishedCallListener): void {
     this.#listeners.push(listener);
   }
 
@@ -102,13 +102,13 @@ export class FinishedCallPublisher {
     for (const listener of this.#listeners) listener(finished);
   }
 
-  clientOf(call: CallOrigin): CallingClient {
-    const { authenticator } = this.#guard;
+  clientOf(call: IdentifiableCall): CallingClient {
+    const { authenticator } = this.#authGuard;
     const checked = cachedIdentityOf(call);
     const identity = checked.kind === "anonymous" ? authenticator.identityIgnoringToken(call) : checked;
     return {
       address: authenticator.clientAddressOf(call),
-      port: authenticator.clientPortOf(call),
+      port: authenticator.clientSourcePortOf(call),
       user: identity.kind === "user" ? identity.name : "",
     };
   }
@@ -120,7 +120,7 @@ export class FinishedCallPublisher {
     bytesOut: number,
     range: KeyRange | null,
   ): ReusableFinishedCall {
-    const finished = (this.#reusableCall ??= new ReusableFinishedCall(this, call));
+    const finished = (this.#reusableCallRecord ??= new ReusableFinishedCall(this, call));
     finished.kind = kind;
     finished.call = call;
     finished.cachedPath = null;
@@ -149,7 +149,7 @@ class ReusableFinishedCall implements FinishedCall {
     this.call = call;
   }
 
-  get path(): string {
+  get methodPath(): string {
     return this.cachedPath ?? this.call.header(":path") ?? "";
   }
 
@@ -163,6 +163,6 @@ class ReusableFinishedCall implements FinishedCall {
 
   keyOperations(): readonly KeyOperationSummary[] {
     if (this.range !== null) return [summarizeKeyOperation("watch", this.range)];
-    return this.kind === "call" ? summarizeRequestOperations(this.path, this.call) : NO_KEY_OPERATIONS;
+    return this.kind === "call" ? summarizeRequestOperations(this.methodPath, this.call) : NO_KEY_OPERATIONS;
   }
 }

@@ -4,7 +4,7 @@
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
-import { type KeyRange, onlyKeyOf, singleKey } from "../../engine/kv/key-range.ts";
+import { type KeyRange, onlyKeyOf, singleKeyRange } from "../../engine/kv/key-range.ts";
 import { METHODS } from "../../net/methods.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -19,7 +19,7 @@ export interface KeyOperationSummary {
   /** The end of the key range, encoded as in etcd: "" for a single key, and "\0" for an unbounded range. */
   readonly rangeEnd: ByteString;
   /** The size of the operation in the request, with its value. */
-  readonly bytes: number;
+  readonly bytesInRequest: number;
 }
 
 const MAX_SUMMARY_KEY_BYTES = 256;
@@ -28,7 +28,7 @@ const MAX_SUMMARY_KEY_BYTES = 256;
 export const MAX_SUMMARIZED_OPERATIONS = 256;
 
 /** The approximate protobuf overhead of a key and its value: their tags and lengths. */
-const FRAMING_BYTES = 4;
+const PROTOBUF_OVERHEAD_BYTES = 4;
 
 /** Decode without a size limit, so that the keys of a request rejected for its size can still be reported. */
 const NO_SIZE_LIMIT: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
@@ -57,13 +57,15 @@ export function summarizeRequestOperations(
     ) ?? {};
   const uses: KeyOperationSummary[] = [];
   if (operation) appendOperationSummaries(uses, operation);
-  return name === undefined ? uses : uses.map(({ kind }) => summarizeKeyOperation(kind, singleKey(name)));
+  return name === undefined
+    ? uses
+    : uses.map(({ kind }) => summarizeKeyOperation(kind, singleKeyRange(name)));
 }
 
 function appendOperationSummaries(uses: KeyOperationSummary[], operation: KvOperation): void {
   if (uses.length >= MAX_SUMMARIZED_OPERATIONS) return;
   if (operation.kind === "put")
-    uses.push(summarizeKeyOperation("write", singleKey(operation.key), operation.value?.length));
+    uses.push(summarizeKeyOperation("write", singleKeyRange(operation.key), operation.value?.length));
   else if (operation.kind !== "transaction")
     uses.push(summarizeKeyOperation(operation.kind === "range" ? "read" : "write", operation.range));
   else {
@@ -80,8 +82,8 @@ export function summarizeKeyOperation(
 ): KeyOperationSummary {
   const { start, end } = range;
   const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0") : "";
-  const bytes = start.length + rangeEnd.length + valueBytes + FRAMING_BYTES;
-  return { kind, key: truncateKey(start), rangeEnd: truncateKey(rangeEnd), bytes };
+  const bytes = start.length + rangeEnd.length + valueBytes + PROTOBUF_OVERHEAD_BYTES;
+  return { kind, key: truncateKey(start), rangeEnd: truncateKey(rangeEnd), bytesInRequest: bytes };
 }
 
 /** Truncates a key by copying, because a slice would keep the whole key in memory. */

@@ -36,7 +36,7 @@ export function totalLoadOf(rows: readonly { readonly load: LoadFigures }[]): Lo
 }
 
 /** Rounds all counters, because their protobuf fields are integers. */
-export function roundLoad(load: LoadFigures, isEstimate: boolean): LoadFigures {
+export function roundLoadToIntegers(load: LoadFigures, isEstimate: boolean): LoadFigures {
   return {
     cost: Math.round(load.cost),
     calls: Math.round(load.calls),

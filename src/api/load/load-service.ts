@@ -7,7 +7,7 @@ import { MINUTE_MS } from "../../base/time.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberLoad, MemberSeries, SeriesReply, TopReply } from "../../net/wire/wire.ts";
-import { MAX_TOP_ROWS, MAX_TOP_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
+import { TOP_COMMAND_MAX_ROWS, TOP_COMMAND_MAX_SAMPLING_SECONDS } from "../../net/wire/arguments.ts";
 import type { Handlers } from "../rpc-server.ts";
 import type { LoadAccounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
@@ -19,7 +19,7 @@ import {
   intervalStartMs,
   chartResolutionMs,
 } from "../series/points.ts";
-import type { SeriesRecorder } from "../series/series-recorder.ts";
+import type { TimeSeriesRecorder } from "../series/series-recorder.ts";
 import { memberName } from "../../health/naming.ts";
 
 const DEFAULT_WINDOW_SECONDS = 5;
@@ -31,8 +31,8 @@ type MemberNameList = readonly { readonly id: MemberId; readonly name: string }[
 export interface LocalLoadSource {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   /** The member's load accounting, or null if it is disabled. */
-  readonly accounting: Pick<LoadAccounting, "recentLoad"> | null;
-  readonly series: Pick<SeriesRecorder, "read" | "minuteRecords">;
+  readonly loadAccounting: Pick<LoadAccounting, "recentLoad"> | null;
+  readonly timeSeriesRecorder: Pick<TimeSeriesRecorder, "read" | "perMinuteStatsStore">;
   /** Returns the ids and names of all members. */
   readonly memberNames: () => MemberNameList;
 }
@@ -42,22 +42,22 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
   return {
     Top: async (args, call) => {
       const seconds =
-        requireInRange(args.seconds, MAX_TOP_SAMPLING_SECONDS, "seconds") || DEFAULT_WINDOW_SECONDS;
-      const limit = requireInRange(args.limit, MAX_TOP_ROWS, "limit") || DEFAULT_TOP_ROWS;
+        requireInRange(args.seconds, TOP_COMMAND_MAX_SAMPLING_SECONDS, "seconds") || DEFAULT_WINDOW_SECONDS;
+      const limit = requireInRange(args.limit, TOP_COMMAND_MAX_ROWS, "limit") || DEFAULT_TOP_ROWS;
       const atMs = args.atMs === undefined ? undefined : intervalStartMs(args.atMs, MINUTE_MS);
       const request = {
         currentCluster: current,
-        call,
+        incomingCall: call,
         method: ["Load", "Top"],
         args: { ...args, seconds, limit },
-        tooOldErrorSuffix: "to count load",
+        releaseTooOldErrorSuffix: "to count load",
         localMember: own && {
           identity: own.identity,
-          read: (): TopReply => localTopReply(own, seconds, atMs),
+          read: (): TopReply => localReplyToTopRpc(own, seconds, atMs),
         },
       } as const;
       return askMembers(request, (all) => {
-        const answers = all.map((answer) => toErrorIfTimeIgnored(atMs, answer));
+        const answers = all.map((answer) => toErrorUnlessForRequestedTime(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
           const reasons = answers.map(
             ({ id, error }) => `${memberName(own?.memberNames() ?? [], id)}: ${error}`,
@@ -65,7 +65,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
           throw new RaftKvError("failedPrecondition", `no member has told its load: ${reasons.join("; ")}`);
         }
         return {
-          ...mergeTopReplies(answers, limit, own?.memberNames() ?? []),
+          ...mergeRepliesToTopRpc(answers, limit, own?.memberNames() ?? []),
           ...(atMs !== undefined && { atMs }),
         };
       });
@@ -76,13 +76,13 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
         FULL_RESOLUTION_RETENTION_MS;
       const request = {
         currentCluster: current,
-        call,
+        incomingCall: call,
         method: ["Load", "Series"],
         args,
-        tooOldErrorSuffix: "to keep series",
+        releaseTooOldErrorSuffix: "to keep series",
         localMember: own && {
           identity: own.identity,
-          read: (): SeriesReply => localSeriesReply(own, rangeMs),
+          read: (): SeriesReply => localReplyToSeriesRpc(own, rangeMs),
         },
       } as const;
       return askMembers(request, (answers) => mergeSeriesReplies(answers, rangeMs, own?.memberNames() ?? []));
@@ -91,7 +91,7 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
 }
 
 /** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
-function toErrorIfTimeIgnored(
+function toErrorUnlessForRequestedTime(
   atMs: number | undefined,
   answer: MemberAnswer<TopReply>,
 ): MemberAnswer<TopReply> {
@@ -99,7 +99,7 @@ function toErrorIfTimeIgnored(
   return { ...answer, reply: null, error: "its release is too old to record its load: upgrade it" };
 }
 
-function mergeTopReplies(
+function mergeRepliesToTopRpc(
   answers: readonly MemberAnswer<TopReply>[],
   limit: number,
   known: MemberNameList,
@@ -121,36 +121,38 @@ function mergeTopReplies(
   };
 }
 
-function localTopReply(own: LocalLoadSource, seconds: number, atMs: number | undefined): TopReply {
+function localReplyToTopRpc(own: LocalLoadSource, seconds: number, atMs: number | undefined): TopReply {
   const load =
     atMs === undefined
-      ? own.accounting?.recentLoad(seconds)
-      : own.series.minuteRecords.recordedLoadOfMinute(atMs);
+      ? own.loadAccounting?.recentLoad(seconds)
+      : own.timeSeriesRecorder.perMinuteStatsStore.recordedLoadOfMinute(atMs);
   if (!load) {
     const why =
-      own.accounting === null ? "its accounting is turned off" : own.series.minuteRecords.fileWarning;
+      own.loadAccounting === null
+        ? "its accounting is turned off"
+        : own.timeSeriesRecorder.perMinuteStatsStore.fileWarning;
     throw new RaftKvError("failedPrecondition", why || "it has no record of that minute");
   }
   const members = own.memberNames().map(({ id, name }) => ({ id, name, error: "", load: null }));
   return {
     windowMs: load.windowMs,
-    ...load.tables.toMergeableWire(),
+    ...load.tables.shrinkAndExportForMerging(),
     members,
     ...(atMs !== undefined && { atMs }),
   };
 }
 
-function localSeriesReply(
-  { series, identity: { serverId: id }, memberNames }: LocalLoadSource,
+function localReplyToSeriesRpc(
+  { timeSeriesRecorder, identity: { serverId: id }, memberNames }: LocalLoadSource,
   rangeMs: number,
 ): SeriesReply {
-  const { nowMs, points } = series.read(rangeMs);
+  const { nowMs, points } = timeSeriesRecorder.read(rangeMs);
   const member = {
     id,
     name: findMemberName(id, memberNames()),
     error: "",
     points,
-    warning: series.minuteRecords.fileWarning,
+    warning: timeSeriesRecorder.perMinuteStatsStore.fileWarning,
   };
   return { stepMs: chartResolutionMs(rangeMs), nowMs, members: [member] };
 }

@@ -1,10 +1,10 @@
 /** The load during a period, by client, host and prefix. Tables are summed both across seconds and across members. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/wire.ts";
-import { ClientTable, type SampleCall } from "./client-table.ts";
-import { LoadCounters, costliestRows, roundLoad } from "./load-counters.ts";
+import { ClientLoadTable, type SampleCall } from "./client-table.ts";
+import { LoadCounters, costliestRows, roundLoadToIntegers } from "./load-counters.ts";
 import type { CallingClient } from "./finished-calls.ts";
-import { PrefixTable } from "./prefix-table.ts";
+import { PrefixLoadTable } from "./prefix-table.ts";
 import { groupPrefixesForDisplay } from "./useful-prefixes.ts";
 
 export type WireLoadTables = Pick<TopReply, "total" | "clients" | "hosts" | "prefixes">;
@@ -15,7 +15,7 @@ export interface LoadWindow {
 }
 
 /** The most rows per table that a member sends. */
-const MAX_SENT_ROWS = 400;
+const MAX_ROWS_PER_TABLE_IN_REPLY = 400;
 
 export class LoadTables {
   /**
@@ -23,11 +23,11 @@ export class LoadTables {
    * skipped calls may belong to any row.
    */
   readonly total = new LoadCounters();
-  readonly clients = new ClientTable();
-  readonly hosts = new ClientTable();
-  readonly prefixes = new PrefixTable();
+  readonly clients = new ClientLoadTable();
+  readonly hosts = new ClientLoadTable();
+  readonly prefixes = new PrefixLoadTable();
 
-  addClient(client: CallingClient, example: SampleCall, load: LoadCounters, times: number): void {
+  addLoadOfClient(client: CallingClient, example: SampleCall, load: LoadCounters, times: number): void {
     this.total.add(load, times);
     this.clients.add(client, example, load, times);
     this.hosts.add({ address: client.address, port: 0, user: client.user }, example, load, times);
@@ -40,19 +40,19 @@ export class LoadTables {
     this.prefixes.addAll(other.prefixes);
   }
 
-  /** Adds the load tables that a member has exported with `toMergeableWire`. */
+  /** Adds the load tables that a member has exported with `shrinkAndExportForMerging`. */
   addFromWire(tables: WireLoadTables): void {
     this.total.add(tables.total);
     for (const name of ["clients", "hosts"] as const) {
       for (const { address, port, user, method, key, load } of tables[name]) {
         const client = { address, port, user: Buffer.from(user).toString("latin1") };
         this[name].add(client, { method, key: key.toString("latin1") }, load);
-        this[name].isEstimate ||= load.isEstimate;
+        this[name].hasDroppedRows ||= load.isEstimate;
       }
     }
     for (const { prefix, load } of tables.prefixes) {
       this.prefixes.add(prefix.toString("latin1"), load);
-      this.prefixes.isEstimate ||= load.isEstimate;
+      this.prefixes.hasMergedRows ||= load.isEstimate;
     }
   }
 
@@ -63,12 +63,12 @@ export class LoadTables {
   }
 
   /** Exports the tables in a form that can be summed with other members' tables: prefix rows do not overlap. */
-  toMergeableWire(): WireLoadTables {
-    this.shrink(MAX_SENT_ROWS);
+  shrinkAndExportForMerging(): WireLoadTables {
+    this.shrink(MAX_ROWS_PER_TABLE_IN_REPLY);
     const rows = this.prefixes
       .rows()
       .map(({ prefix, load }) => ({ prefix, load, isRest: false, isNested: false }));
-    return this.#toWireTables(rows, MAX_SENT_ROWS + 1);
+    return this.#toWireTables(rows, MAX_ROWS_PER_TABLE_IN_REPLY + 1);
   }
 
   /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */
@@ -77,28 +77,28 @@ export class LoadTables {
     // Put the row for "all other keys" last, because it does not identify a source of load.
     return {
       ...tables,
-      prefixes: tables.prefixes.toSorted((a, b) => catchAllLastSortKey(a) - catchAllLastSortKey(b)),
+      prefixes: tables.prefixes.toSorted((a, b) => rankWithCatchAllRowLast(a) - rankWithCatchAllRowLast(b)),
     };
   }
 
   #toWireTables(prefixes: ReturnType<typeof groupPrefixesForDisplay>, limit: number): WireLoadTables {
     const { isEstimate } = this.total;
-    const clientsOf = (table: ClientTable): readonly ClientLoad[] =>
+    const clientsOf = (table: ClientLoadTable): readonly ClientLoad[] =>
       costliestRows(table.rows(), limit).map(({ address, port, user, method, key, load }) => ({
         address,
         port,
         user: toBuffer(user).toString(),
-        load: roundLoad(load, isEstimate || table.isEstimate),
+        load: roundLoadToIntegers(load, isEstimate || table.hasDroppedRows),
         method,
         key: toBuffer(key),
       }));
     return {
-      total: roundLoad(this.total, isEstimate),
+      total: roundLoadToIntegers(this.total, isEstimate),
       clients: clientsOf(this.clients),
       hosts: clientsOf(this.hosts),
       prefixes: costliestRows(prefixes, limit).map(({ prefix, load, isRest, isNested }): PrefixLoad => ({
         prefix: toBuffer(prefix),
-        load: roundLoad(load, isEstimate || this.prefixes.isEstimate),
+        load: roundLoadToIntegers(load, isEstimate || this.prefixes.hasMergedRows),
         isRest,
         isNested,
       })),
@@ -106,7 +106,7 @@ export class LoadTables {
   }
 }
 
-function catchAllLastSortKey({ prefix, isRest }: PrefixLoad): number {
+function rankWithCatchAllRowLast({ prefix, isRest }: PrefixLoad): number {
   return Number(isRest && prefix.length === 0);
 }
 

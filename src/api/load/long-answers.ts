@@ -4,7 +4,7 @@
  */
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 
-/** Maps each call that is still sending a large response to its `onResponseSent` listener, or to null if it has none yet. */
+/** Maps each call that is still sending a large response to its `setResponseSentListener` listener, or to null if it has none yet. */
 const sendCompletionListeners = new WeakMap<ServerCall, (() => void) | null>();
 
 /** Wraps `message` so that its completion is tracked. The call must send the returned message. */
@@ -24,6 +24,6 @@ export function isSendingLargeResponse(call: ServerCall): boolean {
 }
 
 /** Calls `listener` when the response has been sent or the client has cancelled. Valid only while `isSendingLargeResponse` is true. */
-export function onResponseSent(call: ServerCall, listener: () => void): void {
+export function setResponseSentListener(call: ServerCall, listener: () => void): void {
   sendCompletionListeners.set(call, listener);
 }

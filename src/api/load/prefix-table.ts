@@ -15,9 +15,9 @@ export interface PrefixRow {
   readonly load: LoadCounters;
 }
 
-export class PrefixTable {
+export class PrefixLoadTable {
   /** Whether rows have been merged, so that some of a key's load may be listed under a shorter prefix. */
-  isEstimate = false;
+  hasMergedRows = false;
   #rows = new Map<ByteString, PrefixRow>();
 
   add(key: ByteString, load: LoadFigures, times = 1): void {
@@ -31,9 +31,9 @@ export class PrefixTable {
     row.load.add(load, times);
   }
 
-  addAll(other: PrefixTable): void {
+  addAll(other: PrefixLoadTable): void {
     for (const { prefix, load } of other.#rows.values()) this.add(prefix, load);
-    this.isEstimate ||= other.isEstimate;
+    this.hasMergedRows ||= other.hasMergedRows;
   }
 
   /** Returns the rows, sorted by key. */
@@ -72,7 +72,7 @@ export class PrefixTable {
     const rest = fold(0, rows.length);
     if (rest !== null && rest.load.cost > 0) kept.set(rest.prefix, rest);
     this.#rows = kept;
-    this.isEstimate = true;
+    this.hasMergedRows = true;
   }
 }
 

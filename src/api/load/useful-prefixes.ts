@@ -19,11 +19,11 @@ interface PrefixGroup extends PrefixRow {
 }
 
 /** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
-const MAX_UNFILTERED_SIBLINGS = 40;
+const MAX_SIBLING_PREFIXES_TO_SHOW_ALL = 40;
 const MIN_SIBLING_LOAD_FRACTION = 0.01;
-/** A nested prefix is shown only if it has at least this share of its parent's load, and MIN_FRACTION_OF_TOTAL_LOAD of all load. */
-const MIN_FRACTION_OF_PARENT_LOAD = 0.25;
-const MIN_FRACTION_OF_TOTAL_LOAD = 0.05;
+/** A nested prefix is shown only if it has at least this share of its parent's load, and MIN_SHARE_OF_TOTAL_TO_SHOW_ROW of all load. */
+const MIN_SHARE_OF_PARENT_TO_SHOW_ROW = 0.25;
+const MIN_SHARE_OF_TOTAL_TO_SHOW_ROW = 0.05;
 /** A longer prefix is shown in place of a shorter one if it covers at least this share of the shorter one's load. */
 const DOMINANT_LOAD_FRACTION = 0.9;
 
@@ -35,8 +35,8 @@ export function groupPrefixesForDisplay(rows: readonly PrefixRow[]): readonly Di
   const found: DisplayPrefixRow[] = [];
   const addBusyParts = (children: readonly PrefixGroup[], parentCost: number): void => {
     const least = Math.max(
-      MIN_FRACTION_OF_PARENT_LOAD * parentCost,
-      MIN_FRACTION_OF_TOTAL_LOAD * root.load.cost,
+      MIN_SHARE_OF_PARENT_TO_SHOW_ROW * parentCost,
+      MIN_SHARE_OF_TOTAL_TO_SHOW_ROW * root.load.cost,
     );
     for (const child of children.filter(({ load }) => load.cost >= least)) {
       const parts = childPrefixGroups(child);
@@ -54,7 +54,7 @@ export function groupPrefixesForDisplay(rows: readonly PrefixRow[]): readonly Di
     const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
     const own = candidates.filter(
       ({ load }) =>
-        candidates.length <= MAX_UNFILTERED_SIBLINGS ||
+        candidates.length <= MAX_SIBLING_PREFIXES_TO_SHOW_ALL ||
         load.cost >= MIN_SIBLING_LOAD_FRACTION * root.load.cost,
     );
     const taken = new Set(own.flatMap((child) => child.rows));

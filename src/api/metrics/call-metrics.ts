@@ -7,7 +7,7 @@ import {
   type Metric,
   type Sample,
 } from "../../base/observability/metrics.ts";
-import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
+import type { MessageCounts, TrafficCounters } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { isPeerOnlyMethod, METHODS, RPC } from "../../net/methods.ts";
@@ -56,7 +56,7 @@ export interface CallTotals extends Readonly<Record<"calls" | "reads" | "writes"
 
 interface MethodCounters {
   readonly labels: Readonly<Record<string, string>>;
-  readonly isUntimed: boolean;
+  readonly isOmittedFromLatencyMetrics: boolean;
   startedCount: number;
   /** The number of calls that ended with gRPC status OK but carried an error in the reply, as methods of raft.proto can. */
   errorReplyCount: number;
@@ -66,14 +66,15 @@ interface MethodCounters {
   readonly finishedCountByStatus: Map<number, number>;
   readonly successLatency: Histogram;
   readonly failureLatency: Histogram;
-  readonly messages: MessageCounts;
+  readonly messageCounts: MessageCounts;
   /** The method's name if it is a peer method, or null if it is a client method. */
-  readonly peerMethod: string | null;
+  readonly nameIfPeerMethod: string | null;
 }
 
-const exportsLatency = ({ isUntimed }: MethodCounters): boolean => !isUntimed;
+const exportsLatency = ({ isOmittedFromLatencyMetrics }: MethodCounters): boolean =>
+  !isOmittedFromLatencyMetrics;
 
-function isStatusPoll({ uncounted, isNative, rights }: MethodDeclaration): boolean {
+function isExcludedFromClientCallCounts({ uncounted, isNative, rights }: MethodDeclaration): boolean {
   return uncounted === true || (isNative && rights === "open");
 }
 
@@ -87,7 +88,7 @@ function isWrite({ frontend, name }: MethodDeclaration): boolean {
  */
 function classifyMethod(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
-  if (method === undefined || isPeerOnlyMethod(path) || isStatusPoll(method)) return null;
+  if (method === undefined || isPeerOnlyMethod(path) || isExcludedFromClientCallCounts(method)) return null;
   if (method.stream !== undefined || method.untimed === true) return null;
   if (method.format.keys === undefined) return "other";
   return isWrite(method) ? "write" : "read";
@@ -102,13 +103,13 @@ export class CallMetrics {
   frontendErrors = 0;
   /** The listener for finished client calls. */
   finishedCallListener: Pick<FinishedCallPublisher, "reportCallEnded"> | null = null;
-  readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
-  readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  readonly #peerTrafficOf: ((method: string) => TrafficCounters) | undefined;
+  readonly #clientTraffic: TrafficCounters = { sentBytes: 0, receivedBytes: 0 };
   readonly #countersByPath = new Map<string, MethodCounters>();
   readonly #nowMs: () => number;
 
   /** `peerTrafficOf` returns the byte counters for a method that peers call. */
-  constructor(peerTrafficOf?: (method: string) => Traffic, nowMs: () => number = monotonicMs) {
+  constructor(peerTrafficOf?: (method: string) => TrafficCounters, nowMs: () => number = monotonicMs) {
     this.#nowMs = nowMs;
     this.#peerTrafficOf = peerTrafficOf;
   }
@@ -117,8 +118,9 @@ export class CallMetrics {
   begin(path: string, call: ServerCall): (status: number) => void {
     const calls = this.#getOrCreateCounters(path);
     calls.startedCount += 1;
-    const peerTraffic = calls.peerMethod === null ? undefined : this.#peerTrafficOf?.(calls.peerMethod);
-    call.attachTrafficCounters(peerTraffic ?? this.#clientTraffic, calls.messages);
+    const peerTraffic =
+      calls.nameIfPeerMethod === null ? undefined : this.#peerTrafficOf?.(calls.nameIfPeerMethod);
+    call.attachTrafficCounters(peerTraffic ?? this.#clientTraffic, calls.messageCounts);
     const startMs = this.#nowMs();
     return (status) => {
       const ms = this.#nowMs() - startMs;
@@ -134,7 +136,7 @@ export class CallMetrics {
         if (SERVER_FAILURE_STATUSES.has(status)) calls.serverFailureCount += 1;
         calls.finishedCountByStatus.set(status, (calls.finishedCountByStatus.get(status) ?? 0) + 1);
       }
-      if (calls.peerMethod === null) this.finishedCallListener?.reportCallEnded(path, call, status, ms);
+      if (calls.nameIfPeerMethod === null) this.finishedCallListener?.reportCallEnded(path, call, status, ms);
     };
   }
 
@@ -143,10 +145,11 @@ export class CallMetrics {
     const timed: Histogram[] = [];
     for (const [
       path,
-      { successLatency, failureLatency, errorReplyCount, finishedCountByStatus, peerMethod },
+      { successLatency, failureLatency, errorReplyCount, finishedCountByStatus, nameIfPeerMethod },
     ] of this.#countersByPath) {
       const method = METHODS.get(path);
-      if (method === undefined || peerMethod !== null || isStatusPoll(method)) continue;
+      if (method === undefined || nameIfPeerMethod !== null || isExcludedFromClientCallCounts(method))
+        continue;
       const isLongLived = method.stream !== undefined || method.untimed === true;
       totals.calls += successLatency.count + failureLatency.count;
       // Cancellation is the normal end of a stream, so it does not count as an error.
@@ -161,11 +164,13 @@ export class CallMetrics {
     return { ...totals, latency: Histogram.sum(timed) };
   }
 
-  read(): readonly Metric[] {
+  collect(): readonly Metric[] {
     // As in etcd, export zero counters for etcd methods that were never called. Otherwise Prometheus would see no
     // increase when a method's first call fails.
     for (const { path, isNative } of METHODS.values()) if (!isNative) this.#getOrCreateCounters(path);
-    const all = [...this.#countersByPath.values()].filter(({ peerMethod }) => peerMethod === null);
+    const all = [...this.#countersByPath.values()].filter(
+      ({ nameIfPeerMethod }) => nameIfPeerMethod === null,
+    );
     const ended = all.flatMap(({ labels, finishedCountByStatus, successLatency }) =>
       Array.from(
         finishedCountByStatus.set(STATUS.ok, successLatency.count),
@@ -186,7 +191,7 @@ export class CallMetrics {
         counter(
           `grpc_server_msg_${way}_total`,
           `Messages that were ${way}.`,
-          all.map(({ labels, messages }) => [labels, messages[way]]),
+          all.map(({ labels, messageCounts }) => [labels, messageCounts[way]]),
         ),
       ),
       histogram(
@@ -287,15 +292,15 @@ export class CallMetrics {
       const ended = new Map(GRPC_CODE_NAMES.keys().map((status) => [status, 0]));
       calls = {
         labels,
-        isUntimed: untimed,
+        isOmittedFromLatencyMetrics: untimed,
         startedCount: 0,
         errorReplyCount: 0,
         serverFailureCount: 0,
         finishedCountByStatus: ended,
         successLatency: new Histogram(),
         failureLatency: new Histogram(),
-        messages: { sent: 0, received: 0 },
-        peerMethod: isPeerOnlyMethod(path) || path === STATUS_METHOD_PATH ? method : null,
+        messageCounts: { sent: 0, received: 0 },
+        nameIfPeerMethod: isPeerOnlyMethod(path) || path === STATUS_METHOD_PATH ? method : null,
       };
       this.#countersByPath.set(path, calls);
     }

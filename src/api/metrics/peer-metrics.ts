@@ -13,9 +13,9 @@ import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../engine/raft/status.ts";
-import type { Traffic } from "../../net/grpc/http2/stream.ts";
+import type { TrafficCounters } from "../../net/grpc/http2/stream.ts";
 import type { RoundTrip } from "../../net/wire/wire.ts";
-import { hexMemberIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
+import { hexMemberIdOf, type ClusterIdSettings } from "../../engine/storage/member-ids.ts";
 
 /** The calls that only a leader makes. */
 const METHODS_SENT_BY_LEADER: ReadonlySet<string> = new Set([
@@ -28,7 +28,7 @@ const METHODS_SENT_BY_LEADER: ReadonlySet<string> = new Set([
 /** Statistics on the snapshots sent to, or received from, one peer. */
 class SnapshotTransferStats {
   readonly durations = new Histogram();
-  failures = 0;
+  failureCount = 0;
   #stopDurationTimer: (() => void) | null = null;
 
   get isRunning(): boolean {
@@ -41,7 +41,7 @@ class SnapshotTransferStats {
 
   end(hasSucceeded: boolean): void {
     if (hasSucceeded) this.#stopDurationTimer?.();
-    else if (this.isRunning) this.failures += 1;
+    else if (this.isRunning) this.failureCount += 1;
     this.#stopDurationTimer = null;
   }
 }
@@ -49,13 +49,13 @@ class SnapshotTransferStats {
 /** A longer round trip counts as slow. etcd's alert for slow links uses the same threshold. */
 const SLOW_ROUND_TRIP_MS = 150;
 /** This many consecutive slow round trips mark a link as slow. Fewer may come from a pause of either process. */
-const SLOW_LINK_MIN_ROUND_TRIPS = 20;
+const SLOW_ROUND_TRIPS_TO_FLAG_LINK = 20;
 
 class PeerStats {
-  readonly traffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
+  readonly traffic: TrafficCounters = { sentBytes: 0, receivedBytes: 0 };
   readonly roundTripDurations = new Histogram();
-  readonly sentSnapshots = new SnapshotTransferStats();
-  readonly receivedSnapshots = new SnapshotTransferStats();
+  readonly sentSnapshotStats = new SnapshotTransferStats();
+  readonly receivedSnapshotStats = new SnapshotTransferStats();
   unansweredRequests = 0;
   disconnections = 0;
   /** The number of consecutive slow round trips. */
@@ -71,8 +71,8 @@ export class PeerMetrics {
   onSlowLink: ((to: MemberId, roundTripMs: number) => void) | null = null;
   readonly #peers = new Map<MemberId, PeerStats>();
   /** Byte counters for calls from an unknown sender, which etcd labels with the id 0. */
-  readonly #unknownSenderTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
-  #leaderTraffic = this.#unknownSenderTraffic;
+  readonly #unknownSenderTraffic: TrafficCounters = { sentBytes: 0, receivedBytes: 0 };
+  #trafficWithCurrentLeader = this.#unknownSenderTraffic;
   readonly #nowMs: () => number;
 
   constructor(nowMs: () => number = monotonicMs) {
@@ -80,35 +80,35 @@ export class PeerMetrics {
   }
 
   /** Returns the byte counters for calls to a peer. */
-  readonly trafficOf = (id: MemberId): Traffic => this.#getOrCreatePeerStats(id).traffic;
+  readonly trafficOf = (id: MemberId): TrafficCounters => this.#getOrCreatePeerStats(id).traffic;
 
   /**
    * Returns the byte counters for an incoming peer call. The sender is inferred from the method, as the message is not
    * decoded yet.
    */
-  readonly incomingTrafficOf = (method: string): Traffic =>
-    METHODS_SENT_BY_LEADER.has(method) ? this.#leaderTraffic : this.#unknownSenderTraffic;
+  readonly incomingTrafficOf = (method: string): TrafficCounters =>
+    METHODS_SENT_BY_LEADER.has(method) ? this.#trafficWithCurrentLeader : this.#unknownSenderTraffic;
 
   recordNodeEvent(event: NodeEvent): void {
     switch (event.kind) {
       case "snapshotSending":
-        return this.#getOrCreatePeerStats(event.to).sentSnapshots.begin();
+        return this.#getOrCreatePeerStats(event.to).sentSnapshotStats.begin();
       case "snapshotSent":
       case "snapshotUnreadable":
-        return this.#getOrCreatePeerStats(event.to).sentSnapshots.end(event.kind === "snapshotSent");
+        return this.#getOrCreatePeerStats(event.to).sentSnapshotStats.end(event.kind === "snapshotSent");
       case "snapshotReceiving":
-        return this.#getOrCreatePeerStats(event.from).receivedSnapshots.begin();
+        return this.#getOrCreatePeerStats(event.from).receivedSnapshotStats.begin();
       case "snapshotRefused":
-        return this.#getOrCreatePeerStats(event.from).receivedSnapshots.end(false);
+        return this.#getOrCreatePeerStats(event.from).receivedSnapshotStats.end(false);
       case "installed":
-        for (const { receivedSnapshots } of this.#peers.values()) receivedSnapshots.end(true);
+        for (const { receivedSnapshotStats } of this.#peers.values()) receivedSnapshotStats.end(true);
         return;
       case "leaderKnown":
       case "becameLeader":
-        this.#leaderTraffic =
+        this.#trafficWithCurrentLeader =
           event.kind === "leaderKnown" ? this.trafficOf(event.leaderId) : this.#unknownSenderTraffic;
-        for (const { sentSnapshots, receivedSnapshots } of this.#peers.values())
-          for (const each of [sentSnapshots, receivedSnapshots]) each.end(false);
+        for (const { sentSnapshotStats, receivedSnapshotStats } of this.#peers.values())
+          for (const each of [sentSnapshotStats, receivedSnapshotStats]) each.end(false);
         for (const peer of this.#peers.values()) peer.roundTripMs = null;
         return;
       default:
@@ -121,7 +121,7 @@ export class PeerMetrics {
       setPeers: (peers) => transport.setPeers(peers),
       close: () => transport.close(),
       flush: () => transport.flush?.(),
-      openIdleConnection: (to, onEnd) => transport.openIdleConnection(to, onEnd),
+      connectToDetectPeerExit: (to, onEnd) => transport.connectToDetectPeerExit(to, onEnd),
       reachPeers: () => transport.reachPeers?.() ?? 0,
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {
@@ -131,7 +131,7 @@ export class PeerMetrics {
           if (reply === null) {
             peer.unansweredRequests += 1;
             if (peer.answeredLastRequest) peer.disconnections += 1;
-            peer.sentSnapshots.end(false);
+            peer.sentSnapshotStats.end(false);
           } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
           peer.answeredLastRequest = reply !== null;
           settle(reply);
@@ -145,7 +145,7 @@ export class PeerMetrics {
     peer.roundTripMs = roundTripMs;
     peer.consecutiveSlowRoundTrips =
       roundTripMs > SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
-    if (peer.consecutiveSlowRoundTrips >= SLOW_LINK_MIN_ROUND_TRIPS)
+    if (peer.consecutiveSlowRoundTrips >= SLOW_ROUND_TRIPS_TO_FLAG_LINK)
       this.onSlowLink?.(to, Math.round(roundTripMs));
   }
 
@@ -159,7 +159,7 @@ export class PeerMetrics {
     });
   }
 
-  read({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIds): readonly Metric[] {
+  collect({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIdSettings): readonly Metric[] {
     const pair = (other: MemberId) => ({
       Local: hexMemberIdOf(cluster, id),
       Remote: hexMemberIdOf(cluster, other),
@@ -181,8 +181,10 @@ export class PeerMetrics {
             Number(leaderId === other || this.#getOrCreatePeerStats(other).answeredLastRequest),
           ] as const,
       );
-    const isReceiving = this.#peers.values().some(({ receivedSnapshots }) => receivedSnapshots.isRunning);
-    const bytes = (label: string, way: keyof Traffic) => [
+    const isReceiving = this.#peers
+      .values()
+      .some(({ receivedSnapshotStats }) => receivedSnapshotStats.isRunning);
+    const bytes = (label: string, way: keyof TrafficCounters) => [
       ...by(label, (peer) => peer.traffic[way]),
       [{ [label]: "0" }, this.#unknownSenderTraffic[way]] as const,
     ];
@@ -197,7 +199,7 @@ export class PeerMetrics {
         "etcd_snap_db_save_total_duration_seconds",
         "How long it takes to receive and save a leader's snapshot.",
         Histogram.sum(
-          Array.from(this.#peers.values(), ({ receivedSnapshots }) => receivedSnapshots.durations),
+          Array.from(this.#peers.values(), ({ receivedSnapshotStats }) => receivedSnapshotStats.durations),
         ),
       ),
       gauge(
@@ -223,11 +225,11 @@ export class PeerMetrics {
       ),
       ...snapshotTransferMetrics(
         "etcd_network_snapshot_send",
-        by("To", (peer) => peer.sentSnapshots),
+        by("To", (peer) => peer.sentSnapshotStats),
       ),
       ...snapshotTransferMetrics(
         "etcd_network_snapshot_receive",
-        by("From", (peer) => peer.receivedSnapshots),
+        by("From", (peer) => peer.receivedSnapshotStats),
       ),
       gauge(
         "etcd_server_snapshot_apply_in_progress_total",
@@ -249,7 +251,7 @@ function snapshotTransferMetrics(
   const each = <Value>(valueOf: (transfers: SnapshotTransferStats) => Value): readonly Sample<Value>[] =>
     all.map(([labels, transfers]) => [labels, valueOf(transfers)]);
   const complete = each(({ durations }) => durations.count);
-  const interrupted = each(({ failures }) => failures);
+  const interrupted = each(({ failureCount }) => failureCount);
   const running = each(({ isRunning }) => Number(isRunning));
   const durations = each((transfers) => transfers.durations);
   return [

@@ -1,7 +1,7 @@
 /** A member's metrics. Those that etcd also has keep etcd's names, so that its dashboards and alerts work. */
-import type { LimitTally } from "../limits/limit-tally.ts";
+import type { LimitViolationTracker } from "../limits/limit-tally.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
+import type { StoreCapacity } from "../../engine/node/maintenance/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { REPAIR_KINDS, type RepairTracker } from "../../engine/node/repair/repairs.ts";
@@ -11,8 +11,8 @@ import { counter, gauge, type Metric, epochSeconds, type Sample } from "../../ba
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { CallMetrics } from "./call-metrics.ts";
 import { PeerMetrics } from "./peer-metrics.ts";
-import { WorkMetrics } from "./work-metrics.ts";
-import { hexMemberIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
+import { EngineMetrics } from "./work-metrics.ts";
+import { hexMemberIdOf, type ClusterIdSettings } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../health/archives.ts";
 import { standbyLagMs, standbyProblems } from "../../health/standby.ts";
@@ -22,15 +22,15 @@ import type { SourceCost, StandbyState } from "../../net/wire/wire.ts";
 
 /** The components that supply the metrics for rate limits, watches and leases. */
 interface MetricSources {
-  readonly limitTally: Pick<LimitTally, "metrics">;
-  readonly hub: WatchHub;
-  readonly leaseExpiry: LeaseExpiryManager;
+  readonly limitViolationTracker: Pick<LimitViolationTracker, "metrics">;
+  readonly watchHub: WatchHub;
+  readonly leaseExpiryManager: LeaseExpiryManager;
 }
 
 export class ServerMetrics {
-  readonly peers: PeerMetrics;
+  readonly peerMetrics: PeerMetrics;
   readonly calls: CallMetrics;
-  readonly work = new WorkMetrics();
+  readonly engineMetrics = new EngineMetrics();
   readonly repairs: RepairTracker;
   #leaderChanges = 0;
   #failovers = 0;
@@ -41,8 +41,8 @@ export class ServerMetrics {
   #ranPreVoteSinceLastLeader = false;
 
   constructor(repairs: RepairTracker, nowMs: () => number) {
-    this.peers = new PeerMetrics(nowMs);
-    this.calls = new CallMetrics(this.peers.incomingTrafficOf, nowMs);
+    this.peerMetrics = new PeerMetrics(nowMs);
+    this.calls = new CallMetrics(this.peerMetrics.incomingTrafficOf, nowMs);
     this.repairs = repairs;
   }
 
@@ -55,15 +55,15 @@ export class ServerMetrics {
       this.#ranPreVoteSinceLastLeader = false;
     }
     if (event.kind === "repaired") this.repairs.record(event);
-    this.peers.recordNodeEvent(event);
+    this.peerMetrics.recordNodeEvent(event);
   }
 
-  read(
+  collect(
     node: Node,
     machine: StateReader,
-    capacity: Capacity,
+    capacity: StoreCapacity,
     services: MetricSources,
-    cluster: ClusterIds,
+    cluster: ClusterIdSettings,
   ): readonly Metric[] {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { usage, compactedRevision } = machine.store;
@@ -90,8 +90,8 @@ export class ServerMetrics {
         this.#failovers,
       ),
       gauge("raftkv_alarm", "Whether an alarm blocks writes.", [
-        [{ type: "NOSPACE" }, Number(machine.clusterInfo.isOutOfSpace)],
-        [{ type: "CORRUPT" }, Number(machine.clusterInfo.isCorrupt)],
+        [{ type: "NOSPACE" }, Number(machine.clusterInfo.hasOutOfSpaceAlarm)],
+        [{ type: "CORRUPT" }, Number(machine.clusterInfo.isBlockedByCorruptAlarm)],
       ]),
       gauge(
         "raftkv_damaged_values",
@@ -133,18 +133,18 @@ export class ServerMetrics {
         "Damage that was repaired.",
         REPAIR_KINDS.map((kind) => [{ kind }, this.repairs.countOf(kind)]),
       ),
-      ...archiveMetrics(node.logFeed.archiveProgress.statuses()),
+      ...metricsOfBackupArchives(node.logFeed.archiveProgress.statuses()),
       ...standbyMetrics(standbyState(machine, 1000 * epochSeconds())),
-      ...storeActivityMetrics(machine, services),
-      ...services.limitTally.metrics(machine.auth.isEnabled),
-      ...this.work.read(),
-      ...this.peers.read(node.status(), cluster),
-      ...this.calls.read(),
+      ...metricsOfStoreActivity(machine, services),
+      ...services.limitViolationTracker.metrics(machine.auth.isEnabled),
+      ...this.engineMetrics.collect(),
+      ...this.peerMetrics.collect(node.status(), cluster),
+      ...this.calls.collect(),
     ];
   }
 }
 
-function resourceMetrics({ resources }: Capacity): readonly Metric[] {
+function resourceMetrics({ resources }: StoreCapacity): readonly Metric[] {
   if (resources === null) return [];
   const { memoryBytes, freeDiskBytes } = resources;
   return [
@@ -155,7 +155,7 @@ function resourceMetrics({ resources }: Capacity): readonly Metric[] {
   ];
 }
 
-function archiveMetrics(archives: readonly ArchiveStatus[]): readonly Metric[] {
+function metricsOfBackupArchives(archives: readonly ArchiveStatus[]): readonly Metric[] {
   if (archives.length === 0) return [];
   const each = (valueOf: (archive: ArchiveStatus) => number): readonly Sample<number>[] =>
     archives.map((archive) => [{ archive: archive.name }, valueOf(archive)]);
@@ -239,11 +239,16 @@ function standbyMetrics(state: StandbyState | null): readonly Metric[] {
     ),
     gauge("raftkv_standby_users_waiting", "Whether changed users wait for the next snapshot.", awaitsUsers),
     gauge("raftkv_standby_users_frozen", "Whether no users are copied until --reload.", hasFrozenUsers),
-    ...(cost ? sourceCostMetrics(cost) : []),
+    ...(cost ? metricsOfStandbyLoadOnSource(cost) : []),
   ];
 }
 
-function sourceCostMetrics({ calls, bytes, snapshots, logEntries }: SourceCost): readonly Metric[] {
+function metricsOfStandbyLoadOnSource({
+  calls,
+  bytes,
+  snapshots,
+  logEntries,
+}: SourceCost): readonly Metric[] {
   return [
     counter("raftkv_standby_source_calls_total", "Calls to the source.", calls),
     counter("raftkv_standby_source_bytes_total", "Bytes received from the source.", bytes),
@@ -256,17 +261,21 @@ function sourceCostMetrics({ calls, bytes, snapshots, logEntries }: SourceCost):
   ];
 }
 
-function storeActivityMetrics(
+function metricsOfStoreActivity(
   { store: { counts }, auth }: StateReader,
-  { hub, leaseExpiry }: MetricSources,
+  { watchHub, leaseExpiryManager }: MetricSources,
 ): readonly Metric[] {
-  const { streams, watches, inStep, events, pendingEvents } = hub.metricCounts;
+  const { streams, watches, inStep, events, pendingEvents } = watchHub.metricCounts;
   return [
     counter("etcd_mvcc_put_total", "Puts.", counts.puts),
     counter("etcd_mvcc_delete_total", "Deletes.", counts.deletes),
     counter("etcd_mvcc_range_total", "Ranges.", counts.rangeReads),
-    counter("etcd_mvcc_txn_total", "Transactions with several operations.", counts.transactions),
-    gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "The keys and values of all puts.", counts.putBytes),
+    counter("etcd_mvcc_txn_total", "Transactions with several operations.", counts.multiOperationTxnCount),
+    gauge(
+      "etcd_debugging_mvcc_total_put_size_in_bytes",
+      "The keys and values of all puts.",
+      counts.totalBytesPut,
+    ),
     counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted changes.", counts.compactedChanges),
     gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watches.", streams),
     gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watches),
@@ -276,12 +285,12 @@ function storeActivityMetrics(
     counter(
       "etcd_debugging_lease_renewed_total",
       "Renewals that this server saw as the leader.",
-      leaseExpiry.counts.renewed,
+      leaseExpiryManager.counts.renewed,
     ),
     counter(
       "etcd_debugging_server_lease_expired_total",
       "Leases that this server ended as the leader.",
-      leaseExpiry.counts.expired,
+      leaseExpiryManager.counts.expired,
     ),
     gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.revision),
   ];

@@ -12,23 +12,23 @@ const VERY_SLOW_FSYNC_MS = 1000;
 /** An fsync counts as slow above this: ten times what a rotating disk needs. */
 const SLOW_FSYNC_MS = 100;
 /** The number of recent log fsyncs from which the disk is judged. */
-const RECENT_SYNC_COUNT = 10;
+const RECENT_FSYNCS_TO_KEEP = 10;
 /**
  * Slow fsyncs are forgotten after this time. An idle member does not fsync, so its disk would otherwise count as slow
  * forever.
  */
-const SLOW_SAMPLE_TTL_MS = 300_000;
+const FORGET_SLOW_FSYNCS_AFTER_MS = 300_000;
 
 export class FsyncMonitor {
-  readonly #slowLog: SlowLog;
+  readonly #slowFsyncLogger: SlowLog;
   readonly #clock: Pick<Clock, "nowMs">;
   /** A ring buffer of the latest log fsync durations. */
-  readonly #durationsMs = new Float64Array(RECENT_SYNC_COUNT);
-  #nextDurationIndex = 0;
+  readonly #durationsMs = new Float64Array(RECENT_FSYNCS_TO_KEEP);
+  #nextRingBufferIndex = 0;
   #lastSlowAtMs = -Infinity;
 
   constructor(log: Pick<Logger, "warn">, clock: Pick<Clock, "nowMs">) {
-    this.#slowLog = new SlowLog(
+    this.#slowFsyncLogger = new SlowLog(
       { warn: (message, fields) => log.warn(message, fields, "slowDisk") },
       "slow fsync",
     );
@@ -39,10 +39,11 @@ export class FsyncMonitor {
    * The longest recent fsync of the log if the disk is slow, and otherwise null. The disk is slow if half of the recent
    * fsyncs were slow, or two were very slow. A single outlier may just be a process pause.
    */
-  get maxFsyncMsIfDiskSlow(): number | null {
+  get longestRecentFsyncMsIfDiskSlow(): number | null {
     if (this.#haveSamplesExpired()) return null;
     const countAbove = (limitMs: number): number => this.#durationsMs.filter((ms) => ms > limitMs).length;
-    const isSlow = countAbove(SLOW_FSYNC_MS) >= RECENT_SYNC_COUNT / 2 || countAbove(VERY_SLOW_FSYNC_MS) >= 2;
+    const isSlow =
+      countAbove(SLOW_FSYNC_MS) >= RECENT_FSYNCS_TO_KEEP / 2 || countAbove(VERY_SLOW_FSYNC_MS) >= 2;
     return isSlow ? Math.round(Math.max(...this.#durationsMs)) : null;
   }
 
@@ -51,7 +52,7 @@ export class FsyncMonitor {
       gauge(
         "raftkv_disk_slow",
         "Whether the last fsyncs of the log were slow.",
-        this.maxFsyncMsIfDiskSlow !== null,
+        this.longestRecentFsyncMsIfDiskSlow !== null,
       ),
     ];
   }
@@ -67,9 +68,9 @@ export class FsyncMonitor {
         if (isLog) this.#recordFsync(durationMs);
         if (
           durationMs > VERY_SLOW_FSYNC_MS ||
-          (isLog && durationMs > SLOW_FSYNC_MS && this.maxFsyncMsIfDiskSlow !== null)
+          (isLog && durationMs > SLOW_FSYNC_MS && this.longestRecentFsyncMsIfDiskSlow !== null)
         )
-          this.#slowLog.add(durationMs, () => ({ file, tookMs: Math.round(durationMs) }));
+          this.#slowFsyncLogger.add(durationMs, () => ({ file, tookMs: Math.round(durationMs) }));
       },
     };
   }
@@ -79,11 +80,11 @@ export class FsyncMonitor {
       if (this.#haveSamplesExpired()) this.#durationsMs.fill(0);
       this.#lastSlowAtMs = this.#clock.nowMs();
     }
-    this.#durationsMs[this.#nextDurationIndex] = durationMs;
-    this.#nextDurationIndex = (this.#nextDurationIndex + 1) % RECENT_SYNC_COUNT;
+    this.#durationsMs[this.#nextRingBufferIndex] = durationMs;
+    this.#nextRingBufferIndex = (this.#nextRingBufferIndex + 1) % RECENT_FSYNCS_TO_KEEP;
   }
 
   #haveSamplesExpired(): boolean {
-    return this.#clock.nowMs() - this.#lastSlowAtMs > SLOW_SAMPLE_TTL_MS;
+    return this.#clock.nowMs() - this.#lastSlowAtMs > FORGET_SLOW_FSYNCS_AFTER_MS;
   }
 }

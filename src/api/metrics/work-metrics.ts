@@ -11,7 +11,7 @@ import {
 } from "../../base/observability/metrics.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
-import type { NodeMeter } from "../../engine/node/node-parts.ts";
+import type { NodeMetricsRecorder } from "../../engine/node/node-parts.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile, isSegmentFile } from "../../engine/storage/server-files.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
@@ -41,39 +41,39 @@ class FileWriteStats implements FileMeter {
   }
 }
 
-export class WorkMetrics implements NodeMeter {
+export class EngineMetrics implements NodeMetricsRecorder {
   /** Called after each entry is applied, with etcd's name for its operation and the duration. */
   onApplied: ((operation: string, durationMs: number) => void) | null = null;
-  readonly #logWrites = new FileWriteStats();
-  readonly #valueWrites = new FileWriteStats();
-  readonly #snapshotWrites = new FileWriteStats();
-  readonly #receivedSnapshotWrites = new FileWriteStats();
+  readonly #raftLogWriteStats = new FileWriteStats();
+  readonly #valueWriteStats = new FileWriteStats();
+  readonly #snapshotWriteStats = new FileWriteStats();
+  readonly #receivedSnapshotWriteStats = new FileWriteStats();
   readonly #snapshotSaveDurations = new Histogram();
   readonly #compactionPauses = new Histogram(MILLISECOND_BUCKETS);
   readonly #compactionDurations = new Histogram(MILLISECOND_BUCKETS);
   /** When the running compaction started, or null if none is running. */
   #compactingSinceMs: number | null = null;
-  #firstCompactionStepMs = 0;
+  #firstCompactionStepDurationMs = 0;
   readonly #successfulApplyDurations = new Map<string, Histogram>();
   readonly #failedApplyDurations = new Map<string, Histogram>();
   readonly #leaseTtls = new Histogram(LEASE_TTL_BUCKETS);
   #applyingSinceMs = 0;
-  #slowApplies = 0;
-  #revokedLeases = 0;
+  #slowApplyCount = 0;
+  #revokedLeaseCount = 0;
   #lastCompactionEpochSeconds = 0;
-  #slowReads = 0;
-  #failedReads = 0;
+  #slowReadIndexCount = 0;
+  #failedReadIndexCount = 0;
 
   meterForFile(path: string): FileMeter {
     const name = basename(path);
-    if (isLogFile(name)) return this.#logWrites;
-    if (name.endsWith(".part")) return this.#receivedSnapshotWrites;
-    return isSegmentFile(name) ? this.#valueWrites : this.#snapshotWrites;
+    if (isLogFile(name)) return this.#raftLogWriteStats;
+    if (name.endsWith(".part")) return this.#receivedSnapshotWriteStats;
+    return isSegmentFile(name) ? this.#valueWriteStats : this.#snapshotWriteStats;
   }
 
   /** Returns a copy of the histogram of log fsync durations. */
-  logFsyncDurations(): Histogram {
-    return Histogram.sum([this.#logWrites.syncDurations]);
+  raftLogFsyncDurations(): Histogram {
+    return Histogram.sum([this.#raftLogWriteStats.syncDurations]);
   }
 
   recordApplyStart(): void {
@@ -86,32 +86,32 @@ export class WorkMetrics implements NodeMeter {
     const operation = declarationOf(command).metricLabel(command);
     durations.getOrInsertComputed(operation, newHistogram).observe(durationMs);
     this.onApplied?.(operation, durationMs);
-    if (durationMs > SLOW_APPLY_MS) this.#slowApplies += 1;
+    if (durationMs > SLOW_APPLY_MS) this.#slowApplyCount += 1;
     if (result.kind !== "applied") return;
     if (command.kind === "grantLease") this.#leaseTtls.observe(1000 * command.ttlSeconds);
-    else if (command.kind === "revokeLease") this.#revokedLeases += 1;
+    else if (command.kind === "revokeLease") this.#revokedLeaseCount += 1;
     else if (command.kind === "compact") this.#lastCompactionEpochSeconds = Math.floor(epochSeconds());
   }
 
   recordConfirmedRead(durationMs: number): void {
-    if (durationMs > SLOW_READ_MS) this.#slowReads += 1;
+    if (durationMs > SLOW_READ_MS) this.#slowReadIndexCount += 1;
   }
 
   recordFailedRead(): void {
-    this.#failedReads += 1;
+    this.#failedReadIndexCount += 1;
   }
 
   recordCompactionStep(durationMs: number): void {
     this.#compactionPauses.observe(1000 * durationMs);
     if (this.#compactingSinceMs !== null) return;
     this.#compactingSinceMs = monotonicMs();
-    this.#firstCompactionStepMs = durationMs;
+    this.#firstCompactionStepDurationMs = durationMs;
   }
 
   recordCompactionEnd(): void {
     if (this.#compactingSinceMs === null) return;
     this.#compactionDurations.observe(
-      1000 * (this.#firstCompactionStepMs + monotonicMs() - this.#compactingSinceMs),
+      1000 * (this.#firstCompactionStepDurationMs + monotonicMs() - this.#compactingSinceMs),
     );
     this.#compactingSinceMs = null;
   }
@@ -120,7 +120,7 @@ export class WorkMetrics implements NodeMeter {
     this.#snapshotSaveDurations.observe(durationMs);
   }
 
-  read(): readonly Metric[] {
+  collect(): readonly Metric[] {
     const applies = [this.#successfulApplyDurations, this.#failedApplyDurations].flatMap((durations) => {
       const success = String(durations === this.#successfulApplyDurations);
       return Array.from(durations, ([op, value]) => [{ op, success, version: "v3" }, value] as const);
@@ -129,28 +129,28 @@ export class WorkMetrics implements NodeMeter {
       histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         "How long fsyncs of the log take.",
-        this.#logWrites.syncDurations,
+        this.#raftLogWriteStats.syncDurations,
       ),
       histogram(
         "etcd_disk_wal_write_duration_seconds",
         "How long writes to the log take.",
-        this.#logWrites.appendDurations,
+        this.#raftLogWriteStats.appendDurations,
       ),
-      gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", this.#logWrites.bytes),
+      gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", this.#raftLogWriteStats.bytes),
       histogram(
         "etcd_disk_backend_commit_duration_seconds",
         "How long fsyncs of segments take.",
-        this.#valueWrites.syncDurations,
+        this.#valueWriteStats.syncDurations,
       ),
       histogram(
         "etcd_snap_fsync_duration_seconds",
         "How long fsyncs of snapshots take.",
-        this.#snapshotWrites.syncDurations,
+        this.#snapshotWriteStats.syncDurations,
       ),
       histogram(
         "etcd_snap_db_fsync_duration_seconds",
         "How long fsyncs of a leader's snapshots take.",
-        this.#receivedSnapshotWrites.syncDurations,
+        this.#receivedSnapshotWriteStats.syncDurations,
       ),
       histogram(
         "etcd_debugging_snap_save_total_duration_seconds",
@@ -170,19 +170,19 @@ export class WorkMetrics implements NodeMeter {
         this.#compactionDurations,
       ),
       histogram("etcd_server_apply_duration_seconds", "How long entries take to apply.", applies),
-      counter("etcd_server_slow_apply_total", "Entries that took more than 100 ms.", this.#slowApplies),
+      counter("etcd_server_slow_apply_total", "Entries that took more than 100 ms.", this.#slowApplyCount),
       counter(
         "etcd_server_slow_read_indexes_total",
         "Read indexes that took more than 500 ms.",
-        this.#slowReads,
+        this.#slowReadIndexCount,
       ),
       counter(
         "etcd_server_read_indexes_failed_total",
         "Read indexes that no leader confirmed.",
-        this.#failedReads,
+        this.#failedReadIndexCount,
       ),
       counter("etcd_debugging_lease_granted_total", "Granted leases.", this.#leaseTtls.count),
-      counter("etcd_debugging_lease_revoked_total", "Revoked leases.", this.#revokedLeases),
+      counter("etcd_debugging_lease_revoked_total", "Revoked leases.", this.#revokedLeaseCount),
       histogram("etcd_debugging_lease_ttl_total", "The TTLs of granted leases.", this.#leaseTtls),
       gauge(
         "etcd_debugging_mvcc_db_compaction_last",

@@ -4,7 +4,7 @@
  */
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import { CERTIFICATE_WARNING_SECONDS } from "../../net/certificate-warning.ts";
+import { WARN_SECONDS_BEFORE_CERT_EXPIRY } from "../../net/certificate-warning.ts";
 import { commonNameOf } from "../../net/grpc/tls/tls-admission.ts";
 import { clientsExpiringWithin } from "../../net/grpc/tls/tls-clients.ts";
 import type { ExpiringClient, ExpiringClientsReply } from "../../net/wire/wire.ts";
@@ -14,21 +14,28 @@ import type { Handlers } from "../rpc-server.ts";
 const MAX_LISTED_CLIENTS = 10;
 
 /** Returns the handler of ExpiringClients. `identity` identifies this member, and is null at a frontend. */
-export function expiringClientsHandler(
+export function createExpiringClientCertsHandler(
   current: CurrentCluster,
   identity: Pick<ServerIdentity, "clusterId" | "serverId"> | null,
 ): Handlers<"FrontEnd">["ExpiringClients"] {
-  const own = identity && { identity, read: localExpiringClients };
+  const own = identity && { identity, read: localClientsWithExpiringCerts };
   const method = ["FrontEnd", "ExpiringClients"] as const;
   return (args, call) =>
     askMembers(
-      { currentCluster: current, call, method, args, localMember: own, tooOldErrorSuffix: "to list them" },
+      {
+        currentCluster: current,
+        incomingCall: call,
+        method,
+        args,
+        localMember: own,
+        releaseTooOldErrorSuffix: "to list them",
+      },
       (answers) => {
         const replies = answers.flatMap(({ reply }) => reply ?? []);
         // A frontend relies on the members to check the caller's permissions. It therefore adds its own clients to the
         // list only if a member has accepted the call.
-        if (own === null && replies.length > 0) replies.push(localExpiringClients());
-        const earliest = firstDistinctClients(
+        if (own === null && replies.length > 0) replies.push(localClientsWithExpiringCerts());
+        const earliest = toCappedReplyWithoutDuplicates(
           replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),
         );
         return {
@@ -40,13 +47,13 @@ export function expiringClientsHandler(
     );
 }
 
-function localExpiringClients(): ExpiringClientsReply {
-  const clients = clientsExpiringWithin(1000 * CERTIFICATE_WARNING_SECONDS);
+function localClientsWithExpiringCerts(): ExpiringClientsReply {
+  const clients = clientsExpiringWithin(1000 * WARN_SECONDS_BEFORE_CERT_EXPIRY);
   // Deduplicate first: parsing a common name is slow, and thousands of connections can share one certificate.
   const distinct = new Map(
     clients.map((client) => [`${client.expiresAtMs} ${client.certificate.subject}`, client]),
   );
-  return firstDistinctClients(
+  return toCappedReplyWithoutDuplicates(
     distinct.values().map(({ certificate, address, expiresAtMs }) => ({
       name: commonNameOf(certificate),
       address,
@@ -56,7 +63,7 @@ function localExpiringClients(): ExpiringClientsReply {
 }
 
 /** Returns the first MAX_LISTED_CLIENTS distinct certificates. */
-function firstDistinctClients(all: Iterable<ExpiringClient>): ExpiringClientsReply {
+function toCappedReplyWithoutDuplicates(all: Iterable<ExpiringClient>): ExpiringClientsReply {
   const clients: ExpiringClient[] = [];
   const reply = { code: "OK", error: "", clients, missing: [] } as const;
   for (const client of all) {

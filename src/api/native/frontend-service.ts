@@ -1,17 +1,21 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { budgetFromNow, type Deadline } from "../../base/deadline.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
+import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { encodeText } from "../../base/text.ts";
+import { encodeWtf8 } from "../../base/text.ts";
 import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
-import { failedStartOrStopReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
+import {
+  failedStartOrStopReply,
+  OK_REPLY,
+  type ReplyFromFrontend,
+} from "../../leader-proxy/frontend-reply.ts";
 import type { MembershipProxy } from "../../leader-proxy/membership.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import { type JournalHandlers, toStatusReplyEvents } from "../journal/journal-service.ts";
 import type { CertificateExpiryMonitor } from "../../net/certificate-watch.ts";
-import { expiringClientsHandler } from "./expiring-clients.ts";
+import { createExpiringClientCertsHandler } from "./expiring-clients.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
 const WHO_AM_I_TIMEOUT_MS = 2000;
@@ -35,7 +39,7 @@ export interface ServerManager {
 }
 
 /** Returns a manager that refuses to start or stop any server. Members and routing-only frontends use it. */
-export function refusingServerManager(who: "frontend" | "member"): ServerManager {
+export function createDisabledServerManager(who: "frontend" | "member"): ServerManager {
   const refuse = (what: string) => (): Promise<never> =>
     Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
   const refuseToStart = refuse(
@@ -57,8 +61,8 @@ export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
 export interface FrontEndServiceOptions {
   readonly currentCluster: CurrentCluster;
   readonly keyHandlers: KeyHandlers;
-  readonly compareMembers: Handlers<"FrontEnd">["CompareMembers"];
-  readonly timeline: JournalHandlers["Timeline"];
+  readonly handleCompareMembersRpc: Handlers<"FrontEnd">["CompareMembers"];
+  readonly handleTimelineRpc: JournalHandlers["Timeline"];
   readonly membership: MembershipProxy;
   readonly serverManager: ServerManager;
   readonly version: string;
@@ -70,7 +74,7 @@ export interface FrontEndServiceOptions {
    */
   readonly authorizeServerControl: (call: CallContext) => Promise<void>;
   /** Resolves to the caller's permissions, based on the users and roles that are saved on this machine. */
-  readonly rightsFromUserFiles: (call: CallContext) => Promise<CallerRights>;
+  readonly rightsFromLocallySavedUsers: (call: CallContext) => Promise<CallerRights>;
 }
 
 /**
@@ -82,7 +86,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   const start = async (
     call: CallContext,
     run: () => Promise<Partial<WireReply> | void>,
-  ): Promise<FrontendReply> => {
+  ): Promise<ReplyFromFrontend> => {
     return catchAsReply(async () => {
       await options.authorizeServerControl(call);
       return run();
@@ -91,18 +95,18 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   return {
     StartRaft: ({ arg }, call) => start(call, () => serverManager.startRaft(arg)),
     NewCluster: ({ arg }, call) =>
-      start(call, async () => ({ value: encodeText((await serverManager.newCluster(arg)) ?? "") })),
+      start(call, async () => ({ value: encodeWtf8((await serverManager.newCluster(arg)) ?? "") })),
     StartServer: ({ arg }, call) => start(call, () => startServer(options, arg, call)),
     StopServer: ({ id, kill }, call) => start(call, () => serverManager.stopServer(id, kill)),
     ReplaceServer: ({ arg }, call) =>
       start(call, async () => {
         const { deadline } = budgetFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
-        return { value: encodeText((await serverManager.replaceServer(arg, deadline)) ?? "") };
+        return { value: encodeWtf8((await serverManager.replaceServer(arg, deadline)) ?? "") };
       }),
     ...keyHandlers,
     Status: (_, call) => clusterStatus(options, call),
-    CompareMembers: options.compareMembers,
-    ExpiringClients: expiringClientsHandler(options.currentCluster, null),
+    CompareMembers: options.handleCompareMembersRpc,
+    ExpiringClients: createExpiringClientCertsHandler(options.currentCluster, null),
     WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) =>
       membership.add(
@@ -126,7 +130,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
   };
 }
 
-async function catchAsReply(run: () => Promise<Partial<WireReply> | void>): Promise<FrontendReply> {
+async function catchAsReply(run: () => Promise<Partial<WireReply> | void>): Promise<ReplyFromFrontend> {
   try {
     return { ...OK_REPLY, ...(await run()) };
   } catch (error) {
@@ -142,7 +146,7 @@ async function startServer(
   call: CallContext,
 ): Promise<void> {
   const { deadline } = budgetFromNow(call.remainingMs, SERVER_START_TIMEOUT_MS);
-  const member = (): Member | null => memberOf(currentCluster.connection?.cluster.members ?? [], id);
+  const member = (): Member | null => findMemberById(currentCluster.connection?.cluster.members ?? [], id);
   const isNew = await serverManager.startServer(id, deadline);
   if (member()?.voter === true) return;
   try {
@@ -161,7 +165,7 @@ async function removeMember(
   { currentCluster, membership, serverManager }: FrontEndServiceOptions,
   id: MemberId,
   call: CallContext,
-): Promise<FrontendReply> {
+): Promise<ReplyFromFrontend> {
   const reply = await membership.remove(
     id,
     call.remainingMs,
@@ -179,13 +183,13 @@ async function removeMember(
 }
 
 async function clusterStatus(
-  { currentCluster, serverManager, version, timeline, certificates }: FrontEndServiceOptions,
+  { currentCluster, serverManager, version, handleTimelineRpc, certificates }: FrontEndServiceOptions,
   call: CallContext,
 ): Promise<Partial<ClusterStatus>> {
   const { connection } = currentCluster;
   if (connection === null) return { version, ...currentCluster.noClusterError };
   // If the events cannot be fetched, return the status without them.
-  const events = timeline({ sinceMs: 0, clusterId: "" }, call).then(
+  const events = handleTimelineRpc({ sinceMs: 0, clusterId: "" }, call).then(
     (reply) => reply.events,
     () => [],
   );
@@ -198,7 +202,7 @@ async function clusterStatus(
     clusterId: connection.cluster.clusterId,
     members: withNamesAndEtcdIds(members),
     version,
-    events: toStatusReplyEvents(await events, connection.unreachableSinceMs),
+    events: toStatusReplyEvents(await events, connection.unreachableSinceMsByMember),
   };
 }
 
@@ -207,11 +211,11 @@ async function clusterStatus(
  * users saved on this machine.
  */
 function whoAmI(
-  { currentCluster, rightsFromUserFiles }: FrontEndServiceOptions,
+  { currentCluster, rightsFromLocallySavedUsers }: FrontEndServiceOptions,
   call: CallContext,
 ): Promise<CallerRights> {
   const { connection } = currentCluster;
-  const clients = connection?.cluster.members.flatMap(({ id }) => connection.client(id) ?? []) ?? [];
+  const clients = connection?.cluster.members.flatMap(({ id }) => connection.clientForMember(id) ?? []) ?? [];
   const answers = clients.map((client) => {
     return new Promise<CallerRights>((resolve, reject) => {
       const done = (answer: CallerRights | RaftKvError): void =>
@@ -225,5 +229,5 @@ function whoAmI(
       );
     });
   });
-  return Promise.any(answers).catch(() => rightsFromUserFiles(call));
+  return Promise.any(answers).catch(() => rightsFromLocallySavedUsers(call));
 }

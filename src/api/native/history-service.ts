@@ -1,5 +1,5 @@
 /** Implements the History service of raft.proto. Like etcd's services, it reports failures as gRPC statuses. */
-import { changesPage } from "../../engine/kv/history/changes-page.ts";
+import { readChangesPage } from "../../engine/kv/history/changes-page.ts";
 import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -13,10 +13,10 @@ import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 const MAX_CLOCK_SKEW_MS = 1000;
 
 export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {
-  const { machine, rights } = context;
+  const { machine, authorizer } = context;
   return [
     serveStoreQuery(context, RPC.History.Changes, (query, call) =>
-      changesPage(machine.store, query, rights.historyVisibilityOf(call, query.range)),
+      readChangesPage(machine.store, query, authorizer.historyVisibilityOf(call, query.range)),
     ),
     serveStoreQuery(context, RPC.History.Moment, function* (query) {
       const moment = yield* resolveRevisionTime(

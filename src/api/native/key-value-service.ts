@@ -3,10 +3,10 @@
  * in ../peer/.
  */
 import { isUtf8ByteString, type ByteString } from "../../base/byte-string.ts";
-import type { Limits } from "../../base/config/config.ts";
+import type { WriteLimits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { MAX_SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import { READ_APPLY_TIMEOUT_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
@@ -14,17 +14,17 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import type {
   CallerRights,
   KeyValue,
-  Outgoing,
+  MessageToSend,
   ServerStatus,
   StringArg,
   Usage,
   Vitals,
 } from "../../net/wire/wire.ts";
 import { clusterWideIdentityFields } from "../../engine/storage/storage.ts";
-import { probe } from "../../net/probe.ts";
+import { probeMember } from "../../net/probe.ts";
 import type { ServerHealth } from "../../health/problems.ts";
-import { readPermissionsFor, type Authorizer } from "../../auth/rights.ts";
-import { DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { permissionsNeededToRead, type Authorizer } from "../../auth/rights.ts";
+import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
 import { waitForValueRepair } from "../etcd/damaged-value.ts";
 import { SMALL_RESPONSE_BYTES } from "../etcd/kv/answer-size.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
@@ -34,20 +34,20 @@ import type { OpenSnapshots } from "./open-snapshots.ts";
 import { refusalForRead, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { incarnationField } from "../../engine/raft/configuration.ts";
-import type { Audit } from "../journal/audit.ts";
+import type { ClientActionAuditor } from "../journal/audit.ts";
 import type { Journal } from "../journal/journal.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CallMetrics } from "../metrics/call-metrics.ts";
 
-export interface ServiceContext extends WriteContext, PeerContext {
-  readonly rights: Authorizer;
+export interface KeyValueServiceContext extends WriteContext, PeerContext {
+  readonly authorizer: Authorizer;
   readonly journal: Journal;
-  readonly audit: Audit;
+  readonly audit: ClientActionAuditor;
   readonly calls: Pick<CallMetrics, "frontendErrors">;
   readonly snapshots: OpenSnapshots;
   /** Whether the peer port accepts only TLS connections. */
   readonly isEncrypted: boolean;
-  readonly limits: Limits;
+  readonly limits: WriteLimits;
   readonly clock: Clock;
   readonly version: string;
   readonly processId: string;
@@ -56,12 +56,12 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly vitals: () => Vitals | null;
   readonly uptimeAndPeerStats: () => Pick<ServerStatus, "uptimeMs" | "roundTrips" | "peerFailures">;
   /** Returns the length of a key's value, or 0 if the key is missing, without reading the disk. */
-  readonly valueLength: (key: ByteString) => number;
+  readonly getValueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
 }
 
-export function keyValueService(context: ServiceContext): Handlers<"KeyValueStore"> {
-  const { node, rights, limits } = context;
+export function keyValueService(context: KeyValueServiceContext): Handlers<"KeyValueStore"> {
+  const { node, authorizer, limits } = context;
   return {
     ping: async () => ({ success: true }),
 
@@ -85,9 +85,12 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     WhoAmI: async (_, call) => context.rightsOf(call),
 
-    ...membershipHandlers({ ...context, probe: (...args) => probe(context.authenticator.dialer, ...args) }),
+    ...membershipHandlers({
+      ...context,
+      probe: (...args) => probeMember(context.authenticator.dialer, ...args),
+    }),
 
-    ...snapshotHandlers(node, context.snapshots, rights, context.audit),
+    ...snapshotHandlers(node, context.snapshots, authorizer, context.audit),
 
     ...peerHandlers(context),
 
@@ -99,7 +102,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
     ShareEvents: async ({ clusterId, events }) => {
       if (clusterId !== context.identity.clusterId)
         throw new RaftKvError("failedPrecondition", "this server belongs to another cluster");
-      for (const event of events) context.journal.receive(event);
+      for (const event of events) context.journal.storeIfNewOrMoreComplete(event);
       return {};
     },
   };
@@ -116,7 +119,7 @@ export function serverStatus({
   usage,
   vitals,
   uptimeAndPeerStats,
-}: ServiceContext): Partial<ServerStatus> {
+}: KeyValueServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
   const timeOfDayMs = node.wallClock.localWallClockMs;
   const { lagMs: backupLagMs } = node.logFeed.archiveProgress;
@@ -135,7 +138,7 @@ export function serverStatus({
     ...incarnationField(identity.incarnation),
     version,
     clusterVersion: node.clusterVersion,
-    supportedVersion: MAX_SUPPORTED_VERSION,
+    supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
     snapshotIndex: more.snapshotIndex,
     snapshotBytes: node.health.snapshotBytes,
     firstLogIndex: more.firstLogIndex,
@@ -156,17 +159,20 @@ export function serverStatus({
 }
 
 export async function getValue(
-  context: Pick<ServiceContext, "node" | "rights" | "limits" | "valueLength" | "isEncrypted" | "clock">,
+  context: Pick<
+    KeyValueServiceContext,
+    "node" | "authorizer" | "limits" | "getValueLength" | "isEncrypted" | "clock"
+  >,
   request: StringArg,
   call: CallContext,
-): Promise<Outgoing<KeyValue>> {
-  const { node, rights, limits, valueLength, isEncrypted } = context;
+): Promise<MessageToSend<KeyValue>> {
+  const { node, authorizer, limits, getValueLength, isEncrypted } = context;
   // Put this copy of the key into the response. `request.arg` points into the request's buffer, and would keep that
   // buffer in memory until the client has read the response.
   const key = parseKey(request.arg, limits);
   // A member that is catching up may have stale permissions, so even a LOCAL read waits for a read index. Plaintext
   // ports are exempt, because their raft.proto clients expect LOCAL reads to work without a leader.
-  if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
+  if (request.consistency === "LINEARIZABLE" || (authorizer.isMemberCatchingUp && isEncrypted)) {
     call.record.raftWaitBeganAtMs = context.clock.nowMs();
     let readiness = await node.awaitLinearizableRead();
     while (readiness.kind === "unavailable" && readiness.resume !== undefined && hasTimeToRetryRead(call)) {
@@ -177,34 +183,34 @@ export async function getValue(
     if (refusal !== null) return { key, ...refusal };
     if (node.isStandby && request.consistency === "LINEARIZABLE") return { key, ...STANDBY_REFUSAL };
   }
-  const bytes = valueLength(key);
+  const bytes = getValueLength(key);
   if (
     bytes > SMALL_RESPONSE_BYTES &&
     call instanceof ServerCall &&
-    !call.memory.reserveProxiedResponse(bytes, request.arg.length)
+    !call.memory.reserveForProxiedResponse(bytes, request.arg.length)
   ) {
     await call.memory.waitForResponseMemory(0);
     if (call.isOver) return { key, error: "the call was cancelled", code: "UNAVAILABLE" };
   }
-  const denial = catchPermissionDenial(() => rights.check(call, () => readPermissionsFor([key])));
+  const denial = catchPermissionDenial(() => authorizer.check(call, () => permissionsNeededToRead([key])));
   if (denial !== null) return { key, ...denial };
   let value: string | undefined;
   try {
     value = node.get(key);
   } catch (error) {
-    if (!(error instanceof DamagedValue)) throw error;
+    if (!(error instanceof DamagedValueError)) throw error;
     const deadline = call instanceof ServerCall ? call : null;
-    if (error.mayBeRepaired && (await waitForValueRepair(context.clock, deadline, error)))
+    if (error.isRepairStillPossible && (await waitForValueRepair(context.clock, deadline, error)))
       return getValue(context, request, call);
     return {
       key,
       error: error.clientMessage,
-      code: error.copySearchState === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
+      code: error.intactCopySearchState === "lost" ? "FAILED_PRECONDITION" : "UNAVAILABLE",
     };
   }
   // Reserve memory again if the value has grown while the call waited.
   if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, SMALL_RESPONSE_BYTES))
-    call.memory.reserveProxiedResponse(value?.length ?? 0, request.arg.length);
+    call.memory.reserveForProxiedResponse(value?.length ?? 0, request.arg.length);
   if (value !== undefined && !isUtf8ByteString(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";
     return { key, error, code: "FAILED_PRECONDITION" };

@@ -30,7 +30,7 @@ export function createDutyCycleLimiter(clock: Clock): <T>(job: () => Promise<T>)
 }
 
 /** Returns the handler. Concurrent calls share one comparison. `node` is null at a frontend. */
-export function comparisonHandler(
+export function createCompareMembersHandler(
   current: CurrentCluster,
   clock: Clock,
   node: Node | null,
@@ -42,7 +42,7 @@ export function comparisonHandler(
       return { verdicts: [{ id: node.status().id, state: "equal", why: "" }] };
     const members = await fetchMembersToCompare(current);
     const asked = node === null ? members.find(supportsCompareMembers) : undefined;
-    const answer = asked && (await requestComparison(current, asked));
+    const answer = asked && (await callCompareMembersRpc(current, asked));
     return (
       answer ?? {
         verdicts: await throttled(() =>
@@ -59,11 +59,11 @@ async function fetchMembersToCompare({ connection }: CurrentCluster): Promise<re
   return ((await connection?.pollMemberStatuses()) ?? []).map(({ id, address, server }) => ({
     id,
     server,
-    address: connection?.client(id)?.address ?? address,
+    address: connection?.clientForMember(id)?.address ?? address,
   }));
 }
 
-function requestComparison(
+function callCompareMembersRpc(
   { authenticator }: CurrentCluster,
   { address }: ComparedMember,
 ): Promise<Comparison | null> {

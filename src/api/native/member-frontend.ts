@@ -11,28 +11,28 @@ import { broadcastArchiveReport, backupRelayService } from "../backup/backup-rel
 import { backupService } from "../backup/backup-service.ts";
 import { loadService, type LocalLoadSource } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { frontEndService, refusingServerManager } from "./frontend-service.ts";
-import { serverStatus, type ServiceContext } from "./key-value-service.ts";
-import { memberKeyHandlers } from "./member-keys.ts";
+import { frontEndService, createDisabledServerManager } from "./frontend-service.ts";
+import { serverStatus, type KeyValueServiceContext } from "./key-value-service.ts";
+import { createGetAndPutHandlers } from "./member-keys.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
-import { comparisonHandler } from "./member-comparison.ts";
+import { createCompareMembersHandler } from "./member-comparison.ts";
 import { journalService } from "../journal/journal-service.ts";
-import { expiringClientsHandler } from "./expiring-clients.ts";
+import { createExpiringClientCertsHandler } from "./expiring-clients.ts";
 
-interface MemberContext extends ServiceContext {
+interface MemberContext extends KeyValueServiceContext {
   /** Address overrides from --via: this member dials these peers at other addresses than their advertised ones. */
   readonly peerAddressOverrides: readonly PeerAddress[];
-  readonly accounting: LocalLoadSource["accounting"];
-  readonly series: LocalLoadSource["series"];
+  readonly loadAccounting: LocalLoadSource["loadAccounting"];
+  readonly timeSeriesRecorder: LocalLoadSource["timeSeriesRecorder"];
   readonly timeOfDay: () => number;
   readonly usesPeerPorts?: (call: CallContext) => boolean;
 }
 
-export class MemberFrontEnd {
-  readonly handlers: Handlers<"FrontEnd">;
-  readonly backupHandlers: Handlers<"Backup">;
-  readonly loadHandlers: Handlers<"Load">;
-  readonly journalHandlers: Handlers<"Journal">;
+export class FrontEndServicesOnMember {
+  readonly handlersOfFrontEndService: Handlers<"FrontEnd">;
+  readonly handlersOfBackupService: Handlers<"Backup">;
+  readonly handlersOfLoadService: Handlers<"Load">;
+  readonly handlersOfJournalService: Handlers<"Journal">;
   readonly #context: MemberContext;
   readonly #currentCluster: CurrentCluster;
   #isClosed = false;
@@ -47,21 +47,23 @@ export class MemberFrontEnd {
       memberNames: names,
       isRoot: (call) => context.rightsOf(call).mayManage,
     });
-    this.journalHandlers = {
-      Events: this.#withFreshMembers(journal.Events),
-      Timeline: this.#withFreshMembers(journal.Timeline),
+    this.handlersOfJournalService = {
+      Events: this.#withRefreshedMemberList(journal.Events),
+      Timeline: this.#withRefreshedMemberList(journal.Timeline),
     };
     const service = frontEndService({
-      timeline: journal.Timeline,
+      handleTimelineRpc: journal.Timeline,
       currentCluster: current,
-      keyHandlers: memberKeyHandlers(context),
-      compareMembers: this.#withLazyConnection(comparisonHandler(current, context.clock, context.node)),
+      keyHandlers: createGetAndPutHandlers(context),
+      handleCompareMembersRpc: this.#withLazyConnection(
+        createCompareMembersHandler(current, context.clock, context.node),
+      ),
       membership: new MembershipProxy(current),
-      serverManager: refusingServerManager("member"),
+      serverManager: createDisabledServerManager("member"),
       version: context.version,
       // No check is needed: the port's guard has already authorised the caller.
       authorizeServerControl: async () => {},
-      rightsFromUserFiles: async (call) => context.rightsOf(call),
+      rightsFromLocallySavedUsers: async (call) => context.rightsOf(call),
     });
     this.#context = context;
     this.#currentCluster = current;
@@ -70,9 +72,9 @@ export class MemberFrontEnd {
       if (!isMemberListCurrent(current, context)) void current.refresh();
       return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
-    const backup = backupService({ ...context, broadcastReport: tellOthers });
+    const backup = backupService({ ...context, broadcastBackupProgress: tellOthers });
     const forgetAtLeader = this.#withLazyConnection(backupRelayService(current).ForgetArchive);
-    this.backupHandlers = {
+    this.handlersOfBackupService = {
       ...backup,
       ForgetArchive: (args, call) =>
         (args.to === undefined && context.node.status().role !== "leader"
@@ -80,11 +82,11 @@ export class MemberFrontEnd {
           : backup.ForgetArchive)(args, call),
     };
     const load = loadService(current, { ...context, memberNames: names });
-    this.loadHandlers = {
-      Top: this.#withFreshMembers(load.Top),
-      Series: this.#withFreshMembers(load.Series),
+    this.handlersOfLoadService = {
+      Top: this.#withRefreshedMemberList(load.Top),
+      Series: this.#withRefreshedMemberList(load.Series),
     };
-    this.handlers = {
+    this.handlersOfFrontEndService = {
       ...service,
       Status: this.#withLazyConnection(async (request, call) => {
         const { members = [], ...status } = await service.Status(request, call);
@@ -97,7 +99,7 @@ export class MemberFrontEnd {
           ),
         };
       }),
-      ExpiringClients: this.#withLazyConnection(expiringClientsHandler(current, context.identity)),
+      ExpiringClients: this.#withLazyConnection(createExpiringClientCertsHandler(current, context.identity)),
       WhoAmI: async (_, call) => context.rightsOf(call),
       AddMember: this.#withLazyConnection(service.AddMember),
       PromoteMember: this.#withLazyConnection(service.PromoteMember),
@@ -126,7 +128,7 @@ export class MemberFrontEnd {
   }
 
   /** Wraps a handler that calls all members, so that it first refreshes a stale member list. */
-  #withFreshMembers<A extends Recipient, R>(
+  #withRefreshedMemberList<A extends Recipient, R>(
     handler: (args: A, call: CallContext) => R | Promise<R>,
   ): (args: A, call: CallContext) => Promise<R> {
     return this.#withLazyConnection(async (args: A, call: CallContext) => {

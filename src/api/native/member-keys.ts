@@ -5,28 +5,38 @@
 import { parseRequestId } from "../../engine/kv/commands/write-ids.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
-import { readPermissionsFor } from "../../auth/rights.ts";
-import { failedReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
+import { permissionsNeededToRead } from "../../auth/rights.ts";
+import { failedReply, OK_REPLY, type ReplyFromFrontend } from "../../leader-proxy/frontend-reply.ts";
 import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
-import { getValue, type ServiceContext } from "./key-value-service.ts";
-import { withEarlierDeadline, catchAsFrontendReply, writeAtAnyMember } from "./native-write.ts";
+import { getValue, type KeyValueServiceContext } from "./key-value-service.ts";
+import {
+  withDeadlineLeavingTimeToReply,
+  catchAsFrontendReply,
+  writeOrForwardToLeader,
+} from "./native-write.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
-export function memberKeyHandlers(context: ServiceContext): KeyHandlers {
+export function createGetAndPutHandlers(context: KeyValueServiceContext): KeyHandlers {
   return {
     Get: (request, call) => catchAsFrontendReply(() => get(context, request, call)),
-    Put: (request, call) => writeAtAnyMember(context, call, () => parsePut(request, context.limits)),
-    PutMany: (request, call) => writeAtAnyMember(context, call, () => parsePutMany(request, context.limits)),
+    Put: (request, call) => writeOrForwardToLeader(context, call, () => parsePut(request, context.limits)),
+    PutMany: (request, call) =>
+      writeOrForwardToLeader(context, call, () => parsePutMany(request, context.limits)),
   };
 }
 
-async function get(context: ServiceContext, request: GetKey, call: CallContext): Promise<FrontendReply> {
+async function get(
+  context: KeyValueServiceContext,
+  request: GetKey,
+  call: CallContext,
+): Promise<ReplyFromFrontend> {
   const key = parseKey(request.key, context.limits);
   parseRequestId(request);
   if (request.consistency !== "LOCAL") {
-    await context.access.prepareLinearizableRead(withEarlierDeadline(call, context.requestTimeoutMs), () =>
-      readPermissionsFor([key]),
+    await context.access.prepareLinearizableRead(
+      withDeadlineLeavingTimeToReply(call, context.requestTimeoutMs),
+      () => permissionsNeededToRead([key]),
     );
     if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY_ERROR_TEXT);
   }

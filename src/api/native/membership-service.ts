@@ -11,7 +11,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_SYNTAX_HINT, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
 import {
-  reportedVersion,
+  clusterVersionOrDefault,
   programTooOldError,
   MIN_VERSION_FOR_INCARNATIONS,
 } from "../../engine/kv/cluster-version.ts";
@@ -19,7 +19,7 @@ import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   MAX_MEMBERS,
-  memberOf,
+  findMemberById,
   type ConfigurationChange,
   incarnationField,
 } from "../../engine/raft/configuration.ts";
@@ -29,16 +29,16 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
 import type { MemberProbeResult } from "../../net/probe.ts";
 import { commitMembershipChange } from "../configuration-change.ts";
-import type { Addresses } from "../../net/member-addresses.ts";
+import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import {
   refusalForMemberChange,
   notLeaderRefusal,
-  changeRefusalForReason,
-  refusalForTransfer,
+  toMembershipChangeRefusal,
+  refusalForLeaderTransfer,
   type Refusal,
 } from "./refusal.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import type { Audit } from "../journal/audit.ts";
+import type { ClientActionAuditor } from "../journal/audit.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Authorizer } from "../../auth/rights.ts";
 
@@ -48,9 +48,9 @@ export interface MembershipContext {
     "status" | "clusterVersion" | "execute" | "changeConfiguration" | "transferLeadership"
   >;
   readonly identity: ServerIdentity;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
   readonly clock: Clock;
-  readonly audit: Pick<Audit, "runWithAuthor">;
+  readonly audit: Pick<ClientActionAuditor, "runChangeAttributedTo">;
   /** The caller that requested the change, for the audit log. */
   readonly author: ByteString;
   readonly probe: (
@@ -61,7 +61,7 @@ export interface MembershipContext {
   ) => Promise<MemberProbeResult>;
 }
 
-type MembershipReply = Promise<Partial<GenericResponse>>;
+type MembershipReplyPromise = Promise<Partial<GenericResponse>>;
 
 type NewMember = Pick<Member, "id" | "address">;
 
@@ -75,25 +75,25 @@ const PROBE_TIMEOUT_MS = 2000;
 const PROMOTION_RETRY_MS = 20;
 
 export function membershipHandlers(
-  context: Omit<MembershipContext, "author"> & { readonly rights: Pick<Authorizer, "authorOf"> },
+  context: Omit<MembershipContext, "author"> & { readonly authorizer: Pick<Authorizer, "authorOf"> },
 ): Pick<Handlers<"KeyValueStore">, "AddMember" | "PromoteMember" | "RemoveMember" | "TransferLeadership"> {
   const of = (call: CallContext): MembershipContext => ({
     ...context,
-    author: context.rights.authorOf(call),
+    author: context.authorizer.authorOf(call),
   });
   return {
     AddMember: (args, call) =>
-      catchInvalidArgument(() => addMember(of(call), args, replyDeadlineMs(of(call), call))),
+      catchInvalidArgumentAsReply(() => addMember(of(call), args, replyDeadlineMs(of(call), call))),
     PromoteMember: ({ arg: id }, call) =>
-      catchInvalidArgument(() => changeMembership(of(call), { kind: "promote", id }, call)),
+      catchInvalidArgumentAsReply(() => changeMembership(of(call), { kind: "promote", id }, call)),
     RemoveMember: ({ arg: id }, call) =>
-      catchInvalidArgument(() => changeMembership(of(call), { kind: "remove", id }, call)),
-    TransferLeadership: (args, call) => catchInvalidArgument(() => transferLeadership(of(call), args)),
+      catchInvalidArgumentAsReply(() => changeMembership(of(call), { kind: "remove", id }, call)),
+    TransferLeadership: (args, call) => catchInvalidArgumentAsReply(() => transferLeadership(of(call), args)),
   };
 }
 
 /** Runs `serve`, and converts an "invalidArgument" error into an error reply. */
-async function catchInvalidArgument(serve: () => MembershipReply): MembershipReply {
+async function catchInvalidArgumentAsReply(serve: () => MembershipReplyPromise): MembershipReplyPromise {
   try {
     return await serve();
   } catch (error) {
@@ -106,7 +106,7 @@ async function changeMembership(
   context: MembershipContext,
   wanted: ConfigurationChange,
   call: CallContext,
-): MembershipReply {
+): MembershipReplyPromise {
   requireValidServerId(wanted.id);
   const outcome = await commitMembershipChange(context, wanted, replyDeadlineMs(context, call));
   return refusalForMemberChange(wanted.id, outcome) ?? SUCCESS;
@@ -115,19 +115,21 @@ async function changeMembership(
 async function transferLeadership(
   { node, audit, author }: MembershipContext,
   args: TransferArgs,
-): MembershipReply {
+): MembershipReplyPromise {
   const to = args.to ?? null;
   if (to !== null) requireValidServerId(to);
-  const outcome = await audit.runWithAuthor({ kind: "transfer" }, author, () => node.transferLeadership(to));
+  const outcome = await audit.runChangeAttributedTo({ kind: "transfer" }, author, () =>
+    node.transferLeadership(to),
+  );
   if (outcome.kind === "done") return { success: true, leaderId: outcome.leaderId };
-  return refusalForTransfer(to, outcome) ?? SUCCESS;
+  return refusalForLeaderTransfer(to, outcome) ?? SUCCESS;
 }
 
 async function addMember(
   context: MembershipContext,
   { id, address: text, nonVoter }: AddMemberArgs,
   deadlineMs: number,
-): MembershipReply {
+): MembershipReplyPromise {
   requireValidServerId(id);
   const address = text === "" ? "" : parseAddress(text);
   if (address === null) {
@@ -149,7 +151,7 @@ function checkMemberCanBeAdded({ node, addresses }: MembershipContext, added: Ne
   const { role, leaderId, configuration } = node.status();
   if (role !== "leader") return notLeaderRefusal(leaderId);
   const { id } = added;
-  const member = memberOf(configuration, id);
+  const member = findMemberById(configuration, id);
   if (member !== null) {
     const hint = member.voter ? "" : `, as a non-voter: promote it (raftkv member promote ${id})`;
     return { error: `server ${id} is a member already${hint}`, code: "FAILED_PRECONDITION" };
@@ -159,7 +161,7 @@ function checkMemberCanBeAdded({ node, addresses }: MembershipContext, added: Ne
   if (holder !== undefined) {
     return { error: `${address} is the address of server ${holder.id}`, code: "FAILED_PRECONDITION" };
   }
-  return configuration.length < MAX_MEMBERS ? null : changeRefusalForReason(id, "tooMany");
+  return configuration.length < MAX_MEMBERS ? null : toMembershipChangeRefusal(id, "tooMany");
 }
 
 /** Probes the server that is to be added. Returns its incarnation, or an error if it cannot be added. */
@@ -175,7 +177,7 @@ async function probeNewServer(
   if (found.kind === "answered") {
     const refusal = programTooOldError(
       node.clusterVersion,
-      reportedVersion(found.status.supportedVersion),
+      clusterVersionOrDefault(found.status.supportedVersion),
       `server ${id}`,
     );
     if (refusal !== null) return { error: refusal.message, code: "FAILED_PRECONDITION" };
@@ -194,7 +196,7 @@ async function promoteWhenCaughtUp(
   context: MembershipContext,
   id: MemberId,
   deadlineMs: number,
-): MembershipReply {
+): MembershipReplyPromise {
   const { clock } = context;
   for (;;) {
     const outcome = await commitMembershipChange(context, { kind: "promote", id }, deadlineMs);

@@ -8,16 +8,16 @@ import {
   failedReply,
   OK_REPLY,
   refusedReply,
-  type FrontendReply,
+  type ReplyFromFrontend,
 } from "../../leader-proxy/frontend-reply.ts";
-import { unservedReply } from "../../leader-proxy/leader-call.ts";
+import { errorReplyForUnservedCall } from "../../leader-proxy/leader-call.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { reasonOf } from "../../net/wire/error-codes.ts";
 import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
-import type { RoutedOutcome, StoreAccess } from "../etcd/store-access.ts";
+import type { AuthorizedWriteOutcome, StoreAccess } from "../etcd/store-access.ts";
 import type { CallContext } from "../rpc-server.ts";
 import { notLeaderRefusal, refusalForPut } from "./refusal.ts";
 
@@ -32,15 +32,15 @@ export interface WriteContext {
  * Serves a write of the FrontEnd service, and forwards it to the leader if necessary. The request's `routed` field is
  * ignored, because this member assigns the retry ids that deduplicate forwarded writes.
  */
-export function writeAtAnyMember(
+export function writeOrForwardToLeader(
   { access, requestTimeoutMs }: WriteContext,
   call: CallContext,
   parse: () => Command,
-): Promise<FrontendReply> {
+): Promise<ReplyFromFrontend> {
   return catchAsFrontendReply(() =>
     access
-      .routeWrite(withEarlierDeadline(call, requestTimeoutMs), { ...parse(), routed: null }, false)
-      .then(writeOutcomeToReply),
+      .routeWrite(withDeadlineLeavingTimeToReply(call, requestTimeoutMs), { ...parse(), routed: null }, false)
+      .then(replyForWriteOutcome),
   );
 }
 
@@ -56,29 +56,29 @@ export async function writeAsLeader(
   const leads = (): boolean => node.status().role === "leader";
   const { code = "OK", error = "" } = await catchAsFrontendReply(() => {
     const command = parse();
-    if (!leads()) return writeOutcomeToReply({ kind: "timedOut", refusal: "notLeader" });
+    if (!leads()) return replyForWriteOutcome({ kind: "timedOut", refusal: "notLeader" });
     return access
-      .routeWrite(withEarlierDeadline(call, requestTimeoutMs), command, true)
-      .then(writeOutcomeToReply);
+      .routeWrite(withDeadlineLeavingTimeToReply(call, requestTimeoutMs), command, true)
+      .then(replyForWriteOutcome);
   });
   if (code === "OK") return { success: true };
   // UNAVAILABLE means that nothing was written, so the client can safely be redirected to the leader.
   return code === "UNAVAILABLE" && !leads() ? notLeaderRefusal(node.status().leaderId) : { code, error };
 }
 
-function writeOutcomeToReply(outcome: RoutedOutcome): FrontendReply {
+function replyForWriteOutcome(outcome: AuthorizedWriteOutcome): ReplyFromFrontend {
   switch (outcome.kind) {
     case "unknown":
-      return unservedReply({
+      return errorReplyForUnservedCall({
         kind: "unserved",
         mayHaveTakenEffect: true,
         reason: "this member has not applied the write in time",
       });
     case "timedOut": {
-      if (outcome.refusal === "overloaded") return writeOutcomeToReply({ kind: "overloaded" });
+      if (outcome.refusal === "overloaded") return replyForWriteOutcome({ kind: "overloaded" });
       const why =
         outcome.refusal === "diskStalled" ? "the leader's disk hangs" : "no leader served the call in time";
-      return unservedReply({ kind: "unserved", mayHaveTakenEffect: false, reason: why });
+      return errorReplyForUnservedCall({ kind: "unserved", mayHaveTakenEffect: false, reason: why });
     }
     case "overQuota":
       return failedReply("FAILED_PRECONDITION", outcome.error);
@@ -97,7 +97,7 @@ function writeOutcomeToReply(outcome: RoutedOutcome): FrontendReply {
 type CallWithDeadline = CallContext & { readonly remainingMs: number };
 
 /** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
-export function withEarlierDeadline(call: CallContext, timeoutMs: number): CallWithDeadline {
+export function withDeadlineLeavingTimeToReply(call: CallContext, timeoutMs: number): CallWithDeadline {
   const { timeoutMs: ms } = budgetFromNow(call.remainingMs, timeoutMs);
   return {
     connection: call.connection,
@@ -108,8 +108,8 @@ export function withEarlierDeadline(call: CallContext, timeoutMs: number): CallW
 }
 
 export async function catchAsFrontendReply(
-  serve: () => FrontendReply | Promise<FrontendReply>,
-): Promise<FrontendReply> {
+  serve: () => ReplyFromFrontend | Promise<ReplyFromFrontend>,
+): Promise<ReplyFromFrontend> {
   try {
     return await serve();
   } catch (error) {

@@ -18,7 +18,7 @@ interface OpenSnapshot {
 export class OpenSnapshots {
   readonly #clock: Clock;
   /** The open snapshots, least recently used first. */
-  readonly #snapshotsByKey = new Map<string, OpenSnapshot>();
+  readonly #snapshotsInLruOrder = new Map<string, OpenSnapshot>();
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -30,17 +30,18 @@ export class OpenSnapshots {
    */
   add(source: SnapshotSource): void {
     const name = snapshotKey(source.info);
-    const known = this.#snapshotsByKey.get(name);
+    const known = this.#snapshotsInLruOrder.get(name);
     if (known !== undefined) closeIgnoringErrors(source);
     this.#markRecentlyUsed(name, known?.source ?? source);
-    const [oldest] = this.#snapshotsByKey.keys();
-    if (this.#snapshotsByKey.size > MAX_OPEN_SNAPSHOTS && oldest !== undefined) this.#closeAndRemove(oldest);
+    const [oldest] = this.#snapshotsInLruOrder.keys();
+    if (this.#snapshotsInLruOrder.size > MAX_OPEN_SNAPSHOTS && oldest !== undefined)
+      this.#closeAndRemove(oldest);
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if the snapshot is not open. */
   async read(info: SnapshotInfo, offset: number, maxBytes: number): Promise<Uint8Array> {
     const name = snapshotKey(info);
-    const open = this.#snapshotsByKey.get(name);
+    const open = this.#snapshotsInLruOrder.get(name);
     if (open === undefined) {
       const what = `the snapshot at log index ${info.position.index} is no longer open: call TakeSnapshot again`;
       throw new RaftKvError("failedPrecondition", what);
@@ -49,7 +50,7 @@ export class OpenSnapshots {
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
       // Close the unreadable snapshot. Otherwise, if a new snapshot had the same map key, `add` would discard the new
       // one as a duplicate.
-      if (this.#snapshotsByKey.get(name)?.source === open.source) this.#closeAndRemove(name);
+      if (this.#snapshotsInLruOrder.get(name)?.source === open.source) this.#closeAndRemove(name);
       if (!isCorruptionError(error)) throw error;
       const advice = 'The member tries to repair the file: try again, or see "raftkv check"';
       throw new RaftKvError("corruption", `${withoutAdvice(error.message)}. ${advice}`);
@@ -57,18 +58,18 @@ export class OpenSnapshots {
   }
 
   #markRecentlyUsed(name: string, source: SnapshotSource): void {
-    this.#snapshotsByKey.get(name)?.idleTimer.cancel();
-    this.#snapshotsByKey.delete(name);
-    this.#snapshotsByKey.set(name, {
+    this.#snapshotsInLruOrder.get(name)?.idleTimer.cancel();
+    this.#snapshotsInLruOrder.delete(name);
+    this.#snapshotsInLruOrder.set(name, {
       source,
       idleTimer: this.#clock.setTimer(IDLE_TIMEOUT_MS, () => this.#closeAndRemove(name)),
     });
   }
 
   #closeAndRemove(name: string): void {
-    const open = this.#snapshotsByKey.get(name);
+    const open = this.#snapshotsInLruOrder.get(name);
     if (open === undefined) return;
-    this.#snapshotsByKey.delete(name);
+    this.#snapshotsInLruOrder.delete(name);
     open.idleTimer.cancel();
     closeIgnoringErrors(open.source);
   }

@@ -1,13 +1,13 @@
 /** The error codes and messages that clients get when a server refuses a call. */
 import { unreachable } from "../../base/assert.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
-import type { TransferOutcome } from "../../engine/node/pending-transfers.ts";
+import type { LeaderTransferOutcome } from "../../engine/node/pending-transfers.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ReadReadiness } from "../../engine/node/linearizable-reads.ts";
 import type { ConfigurationChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";
-import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration.ts";
+import { MAX_MEMBERS, type MembershipChangeRefusal } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { TransferRefusal } from "../../engine/raft/transfer.ts";
+import type { LeaderTransferRefusal } from "../../engine/raft/transfer.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
@@ -123,18 +123,18 @@ export function refusalForMemberChange(id: MemberId, outcome: ConfigurationChang
         code: "UNKNOWN_OUTCOME",
       };
     case "refused":
-      return changeRefusalForReason(id, outcome.why);
+      return toMembershipChangeRefusal(id, outcome.why);
     default:
       return unreachable(outcome);
   }
 }
 
-export function changeRefusalForReason(id: MemberId, why: ChangeRefusal): Refusal {
+export function toMembershipChangeRefusal(id: MemberId, why: MembershipChangeRefusal): Refusal {
   const code = why === "notReady" || why === "transferring" ? "UNAVAILABLE" : "FAILED_PRECONDITION";
-  return { error: changeRefusalText(id, why), code };
+  return { error: describeMembershipChangeRefusal(id, why), code };
 }
 
-function changeRefusalText(id: MemberId, why: ChangeRefusal): string {
+function describeMembershipChangeRefusal(id: MemberId, why: MembershipChangeRefusal): string {
   switch (why) {
     case "notReady":
       return "the leader has just been elected; retry";
@@ -167,7 +167,10 @@ function changeRefusalText(id: MemberId, why: ChangeRefusal): string {
  * Returns the client error for a failed leadership transfer, or null if it succeeded. `to` is the target, or null for
  * any voter.
  */
-export function refusalForTransfer(to: MemberId | null, outcome: TransferOutcome): Refusal | null {
+export function refusalForLeaderTransfer(
+  to: MemberId | null,
+  outcome: LeaderTransferOutcome,
+): Refusal | null {
   switch (outcome.kind) {
     case "done":
       return null;
@@ -179,13 +182,13 @@ export function refusalForTransfer(to: MemberId | null, outcome: TransferOutcome
         code: "UNAVAILABLE",
       };
     case "refused":
-      return { error: transferRefusalText(to, outcome.why), code: "FAILED_PRECONDITION" };
+      return { error: describeLeaderTransferRefusal(to, outcome.why), code: "FAILED_PRECONDITION" };
     default:
       return unreachable(outcome);
   }
 }
 
-function transferRefusalText(to: MemberId | null, why: TransferRefusal): string {
+function describeLeaderTransferRefusal(to: MemberId | null, why: LeaderTransferRefusal): string {
   switch (why) {
     case "unknownMember":
       return `server ${to} is not a member`;

@@ -6,10 +6,10 @@ import { serveStoreQuery } from "./history-service.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 
-export function sizesMethod(context: EtcdContext): ServedMethod {
-  const { machine, rights } = context;
+export function createPrefixSizesMethod(context: EtcdContext): ServedMethod {
+  const { machine, authorizer } = context;
   return serveStoreQuery(context, RPC.Sizes.Children, (query, call) => {
-    const { readableRanges } = rights.historyVisibilityOf(
+    const { readableRanges } = authorizer.historyVisibilityOf(
       call,
       intersection(prefixKeyRange(query.prefix), query.range),
     );

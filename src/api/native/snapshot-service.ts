@@ -1,7 +1,7 @@
 /** The RPCs with which a client downloads a snapshot. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
+import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
@@ -9,21 +9,21 @@ import type { SnapshotReply } from "../../net/wire/wire.ts";
 import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForRead } from "./refusal.ts";
-import type { Audit } from "../journal/audit.ts";
-import { EMPTY_STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
+import type { ClientActionAuditor } from "../journal/audit.ts";
+import { STANDBY_NOT_LOADED_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export function snapshotHandlers(
   node: Node,
   snapshots: OpenSnapshots,
-  rights: Authorizer,
-  audit: Pick<Audit, "recordDownload">,
+  authorizer: Authorizer,
+  audit: Pick<ClientActionAuditor, "recordDownload">,
 ): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
   return {
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
       // Check the caller's permissions again, because they may have been revoked while the snapshot was taken.
-      rights.check(call, NO_PERMISSIONS_REQUIRED);
-      if (reply.error === undefined) audit.recordDownload("a snapshot", rights.authorOf(call));
+      authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+      if (reply.error === undefined) audit.recordDownload("a snapshot", authorizer.authorOf(call));
       return reply;
     },
 
@@ -33,7 +33,7 @@ export function snapshotHandlers(
       if (offset > info.totalBytes) {
         throw invalidArgumentError(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
       }
-      return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
+      return { data: await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) };
     },
   };
 }
@@ -55,7 +55,8 @@ async function takeSnapshot(
       : notLeaderRefusal(leaderId);
     if (refusal !== null) return refusal;
   }
-  if (node.logFeed.awaitsStandbyLoad) return { error: EMPTY_STANDBY_ERROR_TEXT, code: "FAILED_PRECONDITION" };
+  if (node.logFeed.isStandbyAwaitingFirstCopy)
+    return { error: STANDBY_NOT_LOADED_ERROR_TEXT, code: "FAILED_PRECONDITION" };
   try {
     await node.maintenance.takeSnapshot();
     const source = await node.maintenance.openSnapshot();

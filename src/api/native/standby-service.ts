@@ -3,17 +3,17 @@ import { decodeStandbyNotes, hasStaleUsers } from "../../auth/stale-users.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { NO_SPACE_ALARM } from "../../engine/kv/cluster-info.ts";
-import { encodeLeaseItem } from "../../engine/kv/standby/items.ts";
+import { encodeCopiedLease } from "../../engine/kv/standby/items.ts";
 import { addsData, decodeStandbyStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
-import { visitStepItems } from "../../engine/kv/standby/apply-step.ts";
+import { visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
 import { parseAuthStateJson } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import { alarmMemberId } from "../../engine/node/checks/corruption-alarms.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
-import { INDEX_BYTES_PER_CHANGE } from "../../engine/node/maintenance/compactor.ts";
+import type { StoreCapacity } from "../../engine/node/maintenance/capacity.ts";
+import { KEY_INDEX_BYTES_PER_CHANGE } from "../../engine/node/maintenance/compactor.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
@@ -23,7 +23,7 @@ import { runStepsOnQueue } from "../etcd/long-range.ts";
 
 interface StandbyContext extends AuthContext {
   readonly node: Pick<Node, "status">;
-  readonly capacity: Capacity;
+  readonly capacity: StoreCapacity;
   readonly clusterId: string;
   readonly timeOfDay?: () => number;
 }
@@ -41,9 +41,10 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
         throw new RaftKvError("failedPrecondition", "this is another cluster");
       const step = decodeStandbyStep(new MessageCursor(request.step));
       await validateStandbyStep(context, step, call);
-      if (addsData(step) && context.capacity.fitsQuota(step)) await disarmNoSpaceAlarms(context, call);
+      if (addsData(step) && context.capacity.quotaAllowsStandbyStep(step))
+        await disarmNoSpaceAlarms(context, call);
       await access.write(call, { kind: "standby", step });
-      await access.waitForSave(context.waitUntilUsersSaved());
+      await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
       return reply();
     }),
   ];
@@ -74,7 +75,7 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
  * Returns `{ continues: <source cluster id> }` if this cluster is a former standby that took over while its source was
  * still available. The source's revisions, leases and locks then remain valid here. Otherwise returns `{}`.
  */
-export function predecessorClusterField({ clusterInfo: { standby } }: StateReader): {
+export function continuesFieldIfFormerStandby({ clusterInfo: { standby } }: StateReader): {
   readonly continues?: string;
 } {
   const notes = standby?.isOpen === true ? decodeStandbyNotes(standby.notes) : null;
@@ -99,8 +100,8 @@ async function validateStandbyStep(
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;
   // Besides estimating memory, this scan detects damage in the data that the agent uploaded earlier. If the damage were
   // found only after the commit, the log entry could not be applied.
-  const counting = visitStepItems(store, step, (item) => {
-    memoryBytes += INDEX_BYTES_PER_CHANGE + ("key" in item ? item.key.length : 0);
+  const counting = visitCopiedVersionsAndLeases(store, step, (item) => {
+    memoryBytes += KEY_INDEX_BYTES_PER_CHANGE + ("key" in item ? item.key.length : 0);
     return true;
   });
   const unpin = store.pin(store.revision);
@@ -125,8 +126,8 @@ async function disarmNoSpaceAlarms(
   { machine, node, access }: StandbyContext,
   call: ServerCall,
 ): Promise<void> {
-  const { isStandby, isOutOfSpace, alarms } = machine.clusterInfo;
-  if (!isStandby || !isOutOfSpace) return;
+  const { isStandby, hasOutOfSpaceAlarm, alarms } = machine.clusterInfo;
+  if (!isStandby || !hasOutOfSpaceAlarm) return;
   const members = new Set(node.status().configuration.map(({ id }) => alarmMemberId(id)));
   for (const alarm of alarms.filter(({ type, member }) => type === NO_SPACE_ALARM && members.has(member)))
     await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive: false } });
@@ -135,8 +136,8 @@ async function disarmNoSpaceAlarms(
 function* encodeAllLeases(store: StoreReader): Steps<Buffer> {
   const [items, pace] = [[] as Buffer[], store.newWorkBudget()];
   for (const lease of store.leases.all()) {
-    items.push(encodeLeaseItem(lease));
-    if (pace.spend(1)) yield;
+    items.push(encodeCopiedLease(lease));
+    if (pace.chargeAndCheckExhausted(1)) yield;
   }
   return Buffer.concat(items);
 }

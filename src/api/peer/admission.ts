@@ -8,7 +8,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import {
   MIN_VERSION_FOR_INCARNATIONS,
-  reportedVersion,
+  clusterVersionOrDefault,
   programTooOldError,
 } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -21,7 +21,7 @@ import type { CallContext } from "../rpc-server.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 
-export interface AdmissionContext {
+export interface MemberAdmissionContext {
   readonly node: Node;
   readonly members: Members;
   readonly authenticator: Authenticator;
@@ -36,7 +36,7 @@ interface JoiningServer {
 
 /** Adds a joining server as a learner, unless a member already has its address. Rejects with RaftKvError. */
 export async function admitJoiningServer(
-  context: AdmissionContext,
+  context: MemberAdmissionContext,
   { name, peerUrl }: JoiningServer,
   call: CallContext,
 ): Promise<void> {
@@ -73,7 +73,7 @@ export async function admitJoiningServer(
  * have to remove any member that was added with a wrong address.
  */
 async function whyCannotJoin(
-  { node, authenticator }: AdmissionContext,
+  { node, authenticator }: MemberAdmissionContext,
   address: string,
 ): Promise<string | null> {
   if (node.clusterVersion < MIN_VERSION_FOR_INCARNATIONS)
@@ -82,8 +82,8 @@ async function whyCannotJoin(
   if (status instanceof RaftKvError) return `the leader cannot reach ${address}: ${status.message}`;
   if (status.waitingAt !== address) return `the leader reaches another server at ${address}`;
   return (
-    programTooOldError(node.clusterVersion, reportedVersion(status.supportedVersion), address)?.message ??
-    null
+    programTooOldError(node.clusterVersion, clusterVersionOrDefault(status.supportedVersion), address)
+      ?.message ?? null
   );
 }
 

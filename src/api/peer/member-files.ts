@@ -2,13 +2,13 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import {
-  VIRTUAL_LOG_END_FILE,
-  localSource,
-  type FileSource,
+  LAST_LOG_POSITION_PSEUDO_FILE,
+  localFileChunkReader,
+  type FileChunkReader,
 } from "../../engine/storage/rebuild/file-source.ts";
 import type { ServerPaths } from "../../engine/storage/server-files.ts";
 import type { Handlers } from "../rpc-server.ts";
-import { SpareCopyFinder } from "../../engine/storage/rebuild/spare-copies.ts";
+import { IntactValueFinder } from "../../engine/storage/rebuild/spare-copies.ts";
 import { lookUpRequestedValues } from "../../engine/node/repair/value-repair.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
@@ -18,19 +18,19 @@ import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 
 const READ_TIMEOUT_MS = 10_000;
 
-export function readFileHandler(
+export function createReadFileRpcHandler(
   fs: FileSystem,
   files: ServerPaths,
   ownClusterId: string,
   copyEnd: () => LogPosition | null = () => null,
 ): Handlers<"KeyValueStore">["ReadFile"] {
-  const source = localSource(fs, files);
+  const source = localFileChunkReader(fs, files);
   return async ({ clusterId, name, offset }) => {
     if (clusterId !== ownClusterId)
       throw new RaftKvError("failedPrecondition", `this server does not belong to cluster ${clusterId}`);
     if (!Number.isSafeInteger(offset) || offset < 0)
       throw new RaftKvError("invalidArgument", `${offset} is no offset in a file`);
-    if (name === VIRTUAL_LOG_END_FILE)
+    if (name === LAST_LOG_POSITION_PSEUDO_FILE)
       return { data: encodeTextRecord(JSON.stringify(copyEnd())).subarray(offset) };
     return { data: await source(name, offset) };
   };
@@ -42,7 +42,7 @@ export function fetchValuesHandler(
   files: ServerPaths,
   ownClusterId: string,
 ): Handlers<"KeyValueStore">["FetchValues"] {
-  const spares = new SpareCopyFinder(fs, files, true);
+  const spares = new IntactValueFinder(fs, files, true);
   return async (args) => {
     checkRecipient({ clusterId: ownClusterId, serverId: files.serverId }, args);
     const names = args.values.map((name) => ({ ...name, key: name.key.toString("latin1") }));
@@ -51,12 +51,12 @@ export function fetchValuesHandler(
 }
 
 /** Returns a reader that fetches the data files of the member at `address` over gRPC. */
-export function remoteFileSource(
+export function remoteFileChunkReader(
   dialer: Dialer,
   address: string,
   clusterId: string,
   timeoutMs: number = READ_TIMEOUT_MS,
-): { readonly source: FileSource } & Disposable {
+): { readonly source: FileChunkReader } & Disposable {
   const client = new RpcClient("KeyValueStore", address, dialer);
   return {
     source: async (name, offset) =>

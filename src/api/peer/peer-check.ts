@@ -7,7 +7,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
-import type { Addresses } from "../../net/member-addresses.ts";
+import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { callMemberOnce } from "../../net/probe.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 
@@ -23,7 +23,7 @@ export const PEER_AUTH_HINT =
 export async function requirePeersCanAuthenticate(
   authenticator: Authenticator,
   members: Configuration,
-  addresses: Addresses,
+  addresses: MemberAddressBook,
   mustRespond: boolean,
 ): Promise<void> {
   await Promise.all(
@@ -33,7 +33,7 @@ export async function requirePeersCanAuthenticate(
         const message = `authentication could split the cluster: the server at ${address} ${why}`;
         return new GrpcError(STATUS.failedPrecondition, message);
       };
-      const check = await checkPeer(authenticator, address).catch((error: unknown) => {
+      const check = await askIfAcceptedAsPeerWithAuth(authenticator, address).catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) throw error;
         if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
         return null;
@@ -47,8 +47,11 @@ export async function requirePeersCanAuthenticate(
  * Sends the Claim RPC, which tells the process at a member's address that it belongs to this cluster
  * (server/lifecycle/facts/callers.ts). Resolves to whether the process responded.
  */
-export async function sendClaimToMember(
-  { authenticator, addresses }: { readonly authenticator: Authenticator; readonly addresses: Addresses },
+export async function claimProcessAsClusterMember(
+  {
+    authenticator,
+    addresses,
+  }: { readonly authenticator: Authenticator; readonly addresses: MemberAddressBook },
   clusterId: string,
   configuration: Configuration,
   member: Member,
@@ -76,6 +79,9 @@ export async function sendClaimToMember(
  * Asks the server at `address` whether it would still accept this server as a peer with authentication enabled. Rejects
  * with RaftKvError if there is no response.
  */
-export async function checkPeer(authenticator: Authenticator, address: string): Promise<PeerCheck> {
+export async function askIfAcceptedAsPeerWithAuth(
+  authenticator: Authenticator,
+  address: string,
+): Promise<PeerCheck> {
   return callMemberOnce(authenticator.privilegedDialer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
 }

@@ -4,42 +4,42 @@ import { RaftKvError } from "../../base/errors.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
 import {
-  reportedVersion,
+  clusterVersionOrDefault,
   programTooOldError,
   MIN_VERSION_FOR_INCARNATIONS,
 } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
-  appendEntriesFromWire,
+  appendEntriesRequestFromWire,
   appendEntriesReplyToWire,
-  readIndexFromWire,
+  readIndexRequestFromWire,
   requestVoteFromWire,
-  timeoutNowFromWire,
+  timeoutNowRequestFromWire,
 } from "../../net/wire/codec.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
-import { leaderReplyToWire, leaderRequestFromWire } from "../../routing/grpc-link.ts";
+import { leaderReplyToWire, askLeaderRequestFromWire } from "../../routing/grpc-link.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { hasValidNameAndUrls, type Members } from "../members.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForMemberChange } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
-import { admitJoiningServer, type AdmissionContext } from "./admission.ts";
-import { sendClaimToMember } from "./peer-check.ts";
-import type { Addresses } from "../../net/member-addresses.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
+import { admitJoiningServer, type MemberAdmissionContext } from "./admission.ts";
+import { claimProcessAsClusterMember } from "./peer-check.ts";
+import type { MemberAddressBook } from "../../net/member-addresses.ts";
+import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
-export interface PeerContext extends AdmissionContext {
+export interface PeerContext extends MemberAdmissionContext {
   readonly node: Node;
   readonly forwardHandler: ForwardHandler;
   readonly members: Members;
   readonly identity: ServerIdentity;
   readonly authenticator: Authenticator;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
   readonly onPeerVersionTooOld: (call: CallContext, why: string) => void;
   /** Handles the Claim RPC, which tells this process that a cluster has a member configured at this process's address. */
-  readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
+  readonly onClaimedAsClusterMember: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
 }
@@ -69,7 +69,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
   return {
     AppendEntries: async (args) => {
       checkRecipient(identity, args);
-      const reply = await node.handleRequest(appendEntriesFromWire(args));
+      const reply = await node.handleRequest(appendEntriesRequestFromWire(args));
       if (reply.kind !== "appendEntriesReply") throw new TypeError(`AppendEntries answered by ${reply.kind}`);
       return appendEntriesReplyToWire(reply);
     },
@@ -88,12 +88,16 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const refusal =
         args.clusterId === ""
           ? null
-          : programTooOldError(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
+          : programTooOldError(
+              node.clusterVersion,
+              clusterVersionOrDefault(args.supportedVersion),
+              "a server",
+            );
       if (refusal !== null) {
         context.onPeerVersionTooOld(call, refusal.message);
         return { error: refusal.message, code: "FAILED_PRECONDITION" };
       }
-      const reply = await node.handleRequest(readIndexFromWire(args));
+      const reply = await node.handleRequest(readIndexRequestFromWire(args));
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       if (reply.readIndex === null) return notLeaderRefusal(leaderIdUnlessSelf(node));
       return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
@@ -101,7 +105,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     TimeoutNow: async (args) => {
       checkRecipient(identity, args);
-      const reply = await node.handleRequest(timeoutNowFromWire(args));
+      const reply = await node.handleRequest(timeoutNowRequestFromWire(args));
       if (reply.kind !== "timeoutNowReply") throw new TypeError(`TimeoutNow answered by ${reply.kind}`);
       return reply;
     },
@@ -130,7 +134,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     AskLeader: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await context.forwardHandler.handleLeaderRequest(leaderRequestFromWire(args)));
+      return leaderReplyToWire(await context.forwardHandler.handleAskLeader(askLeaderRequestFromWire(args)));
     },
 
     Bootstrap: async () => {
@@ -170,7 +174,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     Claim: async (claim, call) => {
       if (claim.clusterId === "") throw invalidArgumentError("the request names no cluster");
-      await context.onClaim(claim, context.authenticator.clientAddressOf(call));
+      await context.onClaimedAsClusterMember(claim, context.authenticator.clientAddressOf(call));
       return {};
     },
 
@@ -178,12 +182,12 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
-        context.authenticator.dialer.urls?.recordReportedUrl(id, url);
+        context.authenticator.dialer.peerUrls?.recordReportedUrl(id, url);
         return {};
       }
       if (!hasValidNameAndUrls({ name, clientUrls }))
         throw invalidArgumentError("the name or a client URL is not valid");
-      await context.members.publish(id, { name, clientUrls });
+      await context.members.publishAttributesOrPromote(id, { name, clientUrls });
       return {};
     },
 
@@ -215,8 +219,12 @@ async function requireMemberReachable(
   id: MemberId,
 ): Promise<void> {
   const { configuration } = node.status();
-  const member = memberOf(configuration, id);
-  if (member === null || (await sendClaimToMember(caller, identity.clusterId, configuration, member))) return;
+  const member = findMemberById(configuration, id);
+  if (
+    member === null ||
+    (await claimProcessAsClusterMember(caller, identity.clusterId, configuration, member))
+  )
+    return;
   const address = caller.addresses.advertisedAddress(member);
   throw new RaftKvError(
     "failedPrecondition",

@@ -9,7 +9,7 @@
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { Logger } from "../../base/observability/logger.ts";
 import { MINUTE_MS } from "../../base/time.ts";
-import { raftCodecOf } from "../../net/wire/definition.ts";
+import { codecOfNativeMessage } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
 import { RecordFile, type RecordFileOptions, type LoadedTextRecords } from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
@@ -24,12 +24,12 @@ const MAX_TOTAL_RECORD_BYTES = 2_000_000;
 /** The size limit of a record, chosen so that a day's records fit in MAX_TOTAL_RECORD_BYTES. */
 const MAX_RECORD_BYTES = 1360;
 /** The overhead per record: its checksum and newline. */
-const FRAMING_BYTES = 10;
+const CHECKSUM_AND_NEWLINE_BYTES = 10;
 /**
  * The limits for the rows of the load tables in a record, as [clients, prefixes]. They are tried in order until the
  * record fits in MAX_RECORD_BYTES.
  */
-const ROW_LIMIT_CHOICES = [
+const CLIENT_AND_PREFIX_LIMITS_TO_TRY = [
   [10, 30],
   [6, 20],
   [4, 12],
@@ -39,26 +39,28 @@ const ROW_LIMIT_CHOICES = [
   [0, 2],
 ] as const;
 
-export interface MinuteRecordStoreParts extends Pick<RecordFileOptions, "fs" | "clock" | "path"> {
+export interface PerMinuteStatsStoreDependencies extends Pick<RecordFileOptions, "fs" | "clock" | "path"> {
   readonly log: Pick<Logger, "warn">;
 }
 
-interface MinuteRecord {
-  readonly point: SeriesPoint;
+interface PerMinuteStats {
+  readonly timeSeriesPoint: SeriesPoint;
   readonly json: string;
 }
 
-export class MinuteRecordStore {
+export class PerMinuteStatsStore {
   readonly #file: RecordFile;
-  #minutes: MinuteRecord[] = [];
+  #perMinuteStats: PerMinuteStats[] = [];
 
-  constructor({ fs, clock, path, log }: MinuteRecordStoreParts) {
+  constructor({ fs, clock, path, log }: PerMinuteStatsStoreDependencies) {
     const onLoaded = ({ records, isDamaged }: LoadedTextRecords): void => {
-      const found = records.flatMap((json) => decodeMinute(json) ?? []);
+      const found = records.flatMap((json) => decodePerMinuteStats(json) ?? []);
       if (isDamaged || found.length < records.length)
         log.warn("some minutes of the series are lost", { path });
-      const last = found.filter(({ point }, at) => point.timeMs !== found[at + 1]?.point.timeMs);
-      this.#minutes = [...last, ...this.#minutes];
+      const last = found.filter(
+        ({ timeSeriesPoint }, at) => timeSeriesPoint.timeMs !== found[at + 1]?.timeSeriesPoint.timeMs,
+      );
+      this.#perMinuteStats = [...last, ...this.#perMinuteStats];
       this.#dropOldest();
     };
     this.#file = new RecordFile({
@@ -68,7 +70,7 @@ export class MinuteRecordStore {
       maxBytes: MAX_FILE_BYTES,
       onLoaded,
       onIoError: (why) => log.warn("the series are not saved", { why }),
-      currentRecords: () => this.#minutes.map(({ json }) => json),
+      currentRecords: () => this.#perMinuteStats.map(({ json }) => json),
     });
   }
 
@@ -82,31 +84,32 @@ export class MinuteRecordStore {
 
   /** Adds a minute's record in memory. It replaces the latest record if both have the same time. */
   put(point: SeriesPoint, tables: LoadTables | null): void {
-    if (this.#minutes.at(-1)?.point.timeMs === point.timeMs) this.#minutes.pop();
-    this.#minutes.push({ point, json: encodeMinute(point, tables) });
+    if (this.#perMinuteStats.at(-1)?.timeSeriesPoint.timeMs === point.timeMs) this.#perMinuteStats.pop();
+    this.#perMinuteStats.push({ timeSeriesPoint: point, json: encodePerMinuteStats(point, tables) });
     this.#dropOldest();
   }
 
   saveLatestRecord(): void {
-    const last = this.#minutes.at(-1);
+    const last = this.#perMinuteStats.at(-1);
     if (last !== undefined) this.#file.append(last.json);
   }
 
   points(): readonly SeriesPoint[] {
-    return this.#minutes.map(({ point }) => point);
+    return this.#perMinuteStats.map(({ timeSeriesPoint }) => timeSeriesPoint);
   }
 
   /** Returns the load of the minute that begins at `minuteMs`; null if there is no record of it. */
   recordedLoadOfMinute(minuteMs: number): LoadWindow | null {
     const tables = new LoadTables();
     let windowMs = 0;
-    for (const { point, json } of this.#minutes) {
-      const saved = intervalStartMs(point.timeMs, MINUTE_MS) === minuteMs ? decodeTables(json) : null;
+    for (const { timeSeriesPoint, json } of this.#perMinuteStats) {
+      const saved =
+        intervalStartMs(timeSeriesPoint.timeMs, MINUTE_MS) === minuteMs ? decodeSavedLoadTables(json) : null;
       if (saved === null) continue;
       // Watch counts are gauges and must not be summed, so use only those of the first record.
-      if (windowMs > 0) zeroWatchCounts(saved);
+      if (windowMs > 0) setWatchCountsToZero(saved);
       tables.addFromWire(saved);
-      windowMs += point.durationMs;
+      windowMs += timeSeriesPoint.durationMs;
     }
     return windowMs === 0 ? null : { windowMs, tables };
   }
@@ -117,22 +120,24 @@ export class MinuteRecordStore {
 
   #dropOldest(): void {
     let [bytes, durationMs] = [0, 0];
-    const lastDropped = this.#minutes.findLastIndex(({ point, json }) => {
-      bytes += json.length + FRAMING_BYTES;
-      durationMs += Math.min(MINUTE_MS, point.durationMs);
+    const lastDropped = this.#perMinuteStats.findLastIndex(({ timeSeriesPoint, json }) => {
+      bytes += json.length + CHECKSUM_AND_NEWLINE_BYTES;
+      durationMs += Math.min(MINUTE_MS, timeSeriesPoint.durationMs);
       return bytes > MAX_TOTAL_RECORD_BYTES || durationMs > SERIES_RETENTION_MS + MINUTE_MS;
     });
-    this.#minutes.splice(0, lastDropped + 1);
+    this.#perMinuteStats.splice(0, lastDropped + 1);
   }
 }
 
 /** Encodes one minute's record. Drops rows from `tables` until the record fits in MAX_RECORD_BYTES. */
-function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
-  const figures = raftCodecOf("raft.SeriesPoint").encode(point).toString("base64");
+function encodePerMinuteStats(point: SeriesPoint, tables: LoadTables | null): string {
+  const figures = codecOfNativeMessage("raft.SeriesPoint").encode(point).toString("base64");
   if (tables !== null) {
-    for (const [clients, prefixes] of ROW_LIMIT_CHOICES) {
+    for (const [clients, prefixes] of CLIENT_AND_PREFIX_LIMITS_TO_TRY) {
       tables.shrink(clients, prefixes);
-      const packed = deflateRawSync(raftCodecOf("raft.TopReply").encode(tables.toMergeableWire()));
+      const packed = deflateRawSync(
+        codecOfNativeMessage("raft.TopReply").encode(tables.shrinkAndExportForMerging()),
+      );
       const json = JSON.stringify([figures, packed.toString("base64")]);
       if (json.length <= MAX_RECORD_BYTES) return json;
     }
@@ -141,29 +146,32 @@ function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
 }
 
 /** Decodes one minute's record. Returns null if its format is not recognised. */
-function decodeMinute(json: string): MinuteRecord | null {
+function decodePerMinuteStats(json: string): PerMinuteStats | null {
   try {
-    return { point: raftCodecOf("raft.SeriesPoint").decode(decodeRecordElement(json, 0)), json };
+    return {
+      timeSeriesPoint: codecOfNativeMessage("raft.SeriesPoint").decode(decodeBase64FromJsonPair(json, 0)),
+      json,
+    };
   } catch {
     return null;
   }
 }
 
 /** Decodes the tables of `raftkv top` that were saved for one minute. Returns null if they are absent or unreadable. */
-function decodeTables(json: string): TopReply | null {
+function decodeSavedLoadTables(json: string): TopReply | null {
   try {
-    const packed = decodeRecordElement(json, 1);
-    return packed.length === 0 ? null : raftCodecOf("raft.TopReply").decode(inflateRawSync(packed));
+    const packed = decodeBase64FromJsonPair(json, 1);
+    return packed.length === 0 ? null : codecOfNativeMessage("raft.TopReply").decode(inflateRawSync(packed));
   } catch {
     return null;
   }
 }
 
-function zeroWatchCounts({ total, clients, hosts, prefixes }: TopReply): void {
+function setWatchCountsToZero({ total, clients, hosts, prefixes }: TopReply): void {
   for (const { load } of [{ load: total }, ...clients, ...hosts, ...prefixes])
     Object.assign(load, { watches: 0, laggingWatches: 0 });
 }
 
-function decodeRecordElement(json: string, at: 0 | 1): Buffer {
+function decodeBase64FromJsonPair(json: string, at: 0 | 1): Buffer {
   return Buffer.from((JSON.parse(json) as readonly [string, string])[at], "base64");
 }

@@ -15,46 +15,46 @@ import {
   intervalStartMs,
   chartResolutionMs,
 } from "./points.ts";
-import { MinuteRecordStore, type MinuteRecordStoreParts } from "./saved-minutes.ts";
+import { PerMinuteStatsStore, type PerMinuteStatsStoreDependencies } from "./saved-minutes.ts";
 
 /** A sample is taken this long after its interval ends, so that load accounting has finished the interval's last second. */
-const SAMPLE_DELAY_MS = 10;
+const SAMPLING_DELAY_AFTER_INTERVAL_MS = 10;
 /**
  * The longest duration that one sample may cover. If more time has passed, the process was paused, and the excess
  * appears as a gap in the series.
  */
-const MAX_SAMPLE_DURATION_MS = 2 * SERIES_SAMPLE_INTERVAL_MS;
+const MAX_TIME_COVERED_BY_SAMPLE_MS = 2 * SERIES_SAMPLE_INTERVAL_MS;
 
 /** A reading of the member's cumulative counters and its current memory and store size. The histograms are copies. */
-export interface CounterReading
+export interface CallAndResourceCounters
   extends CallTotals, Pick<SeriesPoint, "cpuUs" | "memoryBytes" | "storeBytes"> {
   readonly fsyncDurations: Histogram;
 }
 
-export interface SeriesRecorderParts extends MinuteRecordStoreParts {
+export interface TimeSeriesRecorderDependencies extends PerMinuteStatsStoreDependencies {
   readonly timeOfDay: () => number;
-  readonly readCounters: () => CounterReading;
+  readonly readCounters: () => CallAndResourceCounters;
   /** The member's load accounting, or null if it is disabled. */
-  readonly accounting: Pick<LoadAccounting, "collectNewLoadInto" | "addOpenWatchLoad"> | null;
+  readonly loadAccounting: Pick<LoadAccounting, "collectNewLoadInto" | "addOpenWatchLoad"> | null;
 }
 
-interface Sample extends CounterReading {
+interface TimestampedCounters extends CallAndResourceCounters {
   readonly timeMs: number;
   readonly monotonicMs: number;
 }
 
-export class SeriesRecorder {
-  readonly minuteRecords: MinuteRecordStore;
-  readonly #parts: SeriesRecorderParts;
+export class TimeSeriesRecorder {
+  readonly perMinuteStatsStore: PerMinuteStatsStore;
+  readonly #dependencies: TimeSeriesRecorderDependencies;
   /** The recent samples, each with the start time of the per-minute record that includes it. */
   readonly #recentSamples: { readonly step: SeriesPoint; readonly minuteMs: number }[] = [];
   #currentMinuteTotals: SeriesPoint | undefined;
   #currentMinuteLoad = new LoadTables();
-  #currentInterval: { readonly start: Sample; readonly timer: Timer } | null = null;
+  #currentInterval: { readonly start: TimestampedCounters; readonly timer: Timer } | null = null;
 
-  constructor(parts: SeriesRecorderParts) {
-    this.#parts = parts;
-    this.minuteRecords = new MinuteRecordStore(parts);
+  constructor(parts: TimeSeriesRecorderDependencies) {
+    this.#dependencies = parts;
+    this.perMinuteStatsStore = new PerMinuteStatsStore(parts);
   }
 
   start(): void {
@@ -68,14 +68,14 @@ export class SeriesRecorder {
       this.#recordInterval(this.#currentInterval.start, this.#takeSample(), true);
       this.#currentInterval = null;
     }
-    return this.minuteRecords.close();
+    return this.perMinuteStatsStore.close();
   }
 
   /** Returns the points of the last `rangeMs`, the oldest first. */
   read(rangeMs: number): { readonly nowMs: number; readonly points: readonly SeriesPoint[] } {
-    const [nowMs, stepMs] = [Math.floor(this.#parts.timeOfDay()), chartResolutionMs(rangeMs)];
+    const [nowMs, stepMs] = [Math.floor(this.#dependencies.timeOfDay()), chartResolutionMs(rangeMs)];
     const sinceMs = intervalStartMs(nowMs - rangeMs, stepMs);
-    const minutes = this.minuteRecords
+    const minutes = this.perMinuteStatsStore
       .points()
       .filter(({ timeMs }) => timeMs >= sinceMs - MINUTE_MS && timeMs <= nowMs);
     const steps = mergeByInterval(
@@ -96,29 +96,32 @@ export class SeriesRecorder {
     return [...earlier, ...this.#recentSamples.map(({ step }) => step)].flatMap(splitIntoSampleIntervals);
   }
 
-  #takeSample(): Sample {
-    const { readCounters, timeOfDay, clock } = this.#parts;
+  #takeSample(): TimestampedCounters {
+    const { readCounters, timeOfDay, clock } = this.#dependencies;
     return { ...readCounters(), timeMs: Math.floor(timeOfDay()), monotonicMs: clock.nowMs() };
   }
 
-  #beginInterval(start: Sample): void {
+  #beginInterval(start: TimestampedCounters): void {
     const endMs = intervalStartMs(start.timeMs, SERIES_SAMPLE_INTERVAL_MS) + SERIES_SAMPLE_INTERVAL_MS;
-    const timer = this.#parts.clock.setTimer(endMs + SAMPLE_DELAY_MS - start.timeMs, () => {
-      const end = this.#takeSample();
-      this.#recordInterval(start, end, false);
-      this.#beginInterval(end);
-    });
+    const timer = this.#dependencies.clock.setTimer(
+      endMs + SAMPLING_DELAY_AFTER_INTERVAL_MS - start.timeMs,
+      () => {
+        const end = this.#takeSample();
+        this.#recordInterval(start, end, false);
+        this.#beginInterval(end);
+      },
+    );
     this.#currentInterval = { start, timer };
   }
 
-  #recordInterval(start: Sample, end: Sample, isLast: boolean): void {
+  #recordInterval(start: TimestampedCounters, end: TimestampedCounters, isLast: boolean): void {
     const step = pointFromSampleDelta(start, end);
     const costBefore = this.#currentMinuteLoad.total.cost;
     this.#currentMinuteTotals = mergePoints(this.#currentMinuteTotals, step);
     this.#recentSamples.push({ step, minuteMs: this.#currentMinuteTotals.timeMs });
     if (this.#recentSamples.length > FULL_RESOLUTION_RETENTION_MS / SERIES_SAMPLE_INTERVAL_MS + 1)
       this.#recentSamples.shift();
-    this.minuteRecords.put(
+    this.perMinuteStatsStore.put(
       this.#currentMinuteTotals,
       this.#collectLoad(this.#currentMinuteTotals.durationMs, isLast),
     );
@@ -132,7 +135,7 @@ export class SeriesRecorder {
     // Save after every sample with activity, because the load just before a crash matters most. An idle member saves
     // once a minute.
     const isBusy = step.calls + step.fsyncs > 0 || this.#currentMinuteLoad.total.cost > costBefore;
-    if (isComplete || isBusy) this.minuteRecords.saveLatestRecord();
+    if (isComplete || isBusy) this.perMinuteStatsStore.saveLatestRecord();
     if (isComplete) [this.#currentMinuteTotals, this.#currentMinuteLoad] = [undefined, new LoadTables()];
   }
 
@@ -141,19 +144,19 @@ export class SeriesRecorder {
    * disabled.
    */
   #collectLoad(durationMs: number, isLast: boolean): LoadTables | null {
-    const { accounting } = this.#parts;
-    if (accounting === null) return null;
-    accounting.collectNewLoadInto(this.#currentMinuteLoad, isLast);
+    const { loadAccounting } = this.#dependencies;
+    if (loadAccounting === null) return null;
+    loadAccounting.collectNewLoadInto(this.#currentMinuteLoad, isLast);
     const tables = new LoadTables();
     tables.addAll(this.#currentMinuteLoad);
-    accounting.addOpenWatchLoad(tables, durationMs);
+    loadAccounting.addOpenWatchLoad(tables, durationMs);
     return tables;
   }
 }
 
-function pointFromSampleDelta(start: Sample, end: Sample): SeriesPoint {
+function pointFromSampleDelta(start: TimestampedCounters, end: TimestampedCounters): SeriesPoint {
   const elapsedMs = Math.max(1, Math.round(end.monotonicMs - start.monotonicMs));
-  const durationMs = Math.min(MAX_SAMPLE_DURATION_MS, elapsedMs);
+  const durationMs = Math.min(MAX_TIME_COVERED_BY_SAMPLE_MS, elapsedMs);
   const [latency, fsyncs] = [
     end.latency.summarySince(start.latency),
     end.fsyncDurations.summarySince(start.fsyncDurations),

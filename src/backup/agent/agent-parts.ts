@@ -1,6 +1,6 @@
 import type { Clock } from "../../base/clock.ts";
 import type { TestRestoreParts } from "./restore-tester.ts";
-import type { MemberSources } from "./sources.ts";
+import type { SourceMembers } from "./sources.ts";
 import type { ArchiveMaintenanceParts } from "./maintenance.ts";
 
 export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
@@ -11,7 +11,7 @@ export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
    * archive's location.
    */
   readonly archiveArguments?: readonly string[];
-  readonly sources: MemberSources;
+  readonly sourceMembers: SourceMembers;
   readonly clock: Clock;
   /** A random id that distinguishes this agent from other agents. */
   readonly agentId: string;

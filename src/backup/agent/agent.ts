@@ -4,8 +4,8 @@
  */
 import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { majorityClusterAnswers } from "../../net/target-cluster.ts";
-import { ClusterBackup } from "./cluster-backup.ts";
+import { keepAnswersOfMajorityCluster } from "../../net/target-cluster.ts";
+import { ClusterBackupTask } from "./cluster-backup.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
@@ -14,7 +14,7 @@ const MEMBER_REFRESH_INTERVAL_MS = 5000;
 const CLUSTER_SEARCH_PAUSE_MS = 200;
 const CLUSTER_SEARCH_TIMEOUT_MS = 2000;
 /** Failures to find the cluster are not logged for this long, because it may still be starting. */
-const CLUSTER_SEARCH_LOG_AFTER_MS = 3000;
+const DISCOVERY_WARNING_DELAY_MS = 3000;
 /** The timeout for archiving the last writes when the agent stops. */
 const FLUSH_TIMEOUT_MS = 10_000;
 
@@ -25,8 +25,8 @@ export class BackupAgent {
    * The running backups, oldest first. The last one archives the current cluster. The others belong to replaced
    * clusters, and are only finishing their uploads.
    */
-  readonly #backups = new Set<ClusterBackup>();
-  readonly #divergedFolders = new Set<string>();
+  readonly #runningBackups = new Set<ClusterBackupTask>();
+  readonly #foldersDivergedFromCluster = new Set<string>();
   /**
    * The ids of the clusters that this agent archived before the current one. Cleared when the agent switches back to
    * one of them.
@@ -54,7 +54,7 @@ export class BackupAgent {
 
   /** Resolves when the agent has found its cluster, or after CLUSTER_SEARCH_TIMEOUT_MS. */
   async waitUntilClusterFound(): Promise<void> {
-    await this.#condition.until(() => this.#backups.size > 0, CLUSTER_SEARCH_TIMEOUT_MS);
+    await this.#condition.until(() => this.#runningBackups.size > 0, CLUSTER_SEARCH_TIMEOUT_MS);
   }
 
   /**
@@ -68,7 +68,9 @@ export class BackupAgent {
 
   async #stop(): Promise<void> {
     await this.waitUntilClusterFound();
-    const doubts = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_TIMEOUT_MS)));
+    const doubts = await Promise.all(
+      this.#runningBackups.values().map((backup) => backup.finish(FLUSH_TIMEOUT_MS)),
+    );
     this.abort();
     const doubt =
       doubts.length === 0
@@ -79,24 +81,25 @@ export class BackupAgent {
 
   /** Aborts the agent without uploading queued entries. */
   abort(): void {
-    this.#condition.end();
-    for (const backup of this.#backups) backup.abort();
+    this.#condition.close();
+    for (const backup of this.#runningBackups) backup.abort();
   }
 
   async #archiveClusters(): Promise<void> {
     const { log, store } = this.#parts;
     let clusterId = await this.#findCluster();
-    while (clusterId !== null && !this.#condition.hasEnded()) {
+    while (clusterId !== null && !this.#condition.isClosed()) {
       log.info("archiving", { cluster: clusterId, archive: store.location });
       const parts = { ...this.#parts, store: store.newHandle?.() ?? store };
-      const backup = new ClusterBackup(parts, clusterId, this.#divergedFolders);
-      this.#backups.add(backup);
+      const backup = new ClusterBackupTask(parts, clusterId, this.#foldersDivergedFromCluster);
+      this.#runningBackups.add(backup);
       this.#condition.notifyAll();
       const successor = await backup.run();
-      const retired = successor === null ? null : this.#drainReplacedBackup(backup, clusterId, successor);
+      const retired =
+        successor === null ? null : this.#finishUploadsOfReplacedCluster(backup, clusterId, successor);
       // If the next backup is for the same cluster, let the old backup finish its uploads first. The next backup finds
       // the last archived entry by listing the archive, and would miss the pending uploads.
-      if (successor === clusterId) await Promise.race([retired, backup.untilAwaitingVolume()]);
+      if (successor === clusterId) await Promise.race([retired, backup.untilPausedForMissingVolume()]);
       if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
       if (successor !== null && this.#replacedClusterIds.has(successor)) this.#replacedClusterIds.clear();
       clusterId = successor;
@@ -104,7 +107,11 @@ export class BackupAgent {
     await this.#condition.until(() => false);
   }
 
-  async #drainReplacedBackup(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
+  async #finishUploadsOfReplacedCluster(
+    backup: ClusterBackupTask,
+    cluster: string,
+    successor: string,
+  ): Promise<void> {
     const what =
       cluster === successor
         ? "the cluster and the archive may have different histories"
@@ -115,7 +122,7 @@ export class BackupAgent {
     });
     // Upload the queued entries, because they may be the only copy of the replaced cluster's last writes.
     await backup.drain();
-    this.#backups.delete(backup);
+    this.#runningBackups.delete(backup);
   }
 
   /**
@@ -123,14 +130,14 @@ export class BackupAgent {
    * first answer decides. Only answers from a cluster with a leader count. Resolves to null if the agent is stopped.
    */
   async #findCluster(): Promise<string | null> {
-    const { sources, clock, log } = this.#parts;
+    const { sourceMembers, clock, log } = this.#parts;
     const failures = new FailureLog(clock, log, "find the cluster");
-    const quietUntilMs = clock.nowMs() + CLUSTER_SEARCH_LOG_AFTER_MS;
-    while (!this.#condition.hasEnded()) {
-      await Promise.race([sources.refresh(), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
+    const quietUntilMs = clock.nowMs() + DISCOVERY_WARNING_DELAY_MS;
+    while (!this.#condition.isClosed()) {
+      await Promise.race([sourceMembers.discoverMembers(), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
       const found: { readonly clusterId: string }[] = [];
-      const answers = sources.all
-        .filter(({ isConfigured }) => isConfigured)
+      const answers = sourceMembers.all
+        .filter(({ isAtConfiguredAddress }) => isAtConfiguredAddress)
         .map(async (source) => {
           const { clusterId, isCurrent } = await source.call("ReadLog", {}, CLUSTER_SEARCH_TIMEOUT_MS);
           if (!isCurrent) throw new RaftKvError("unavailable", "the cluster has no leader");
@@ -141,11 +148,11 @@ export class BackupAgent {
         const first = await Promise.any(answers);
         // Wait briefly for more answers, because the first may come from another cluster behind a stale DNS name.
         await Promise.race([Promise.allSettled(answers), this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS)]);
-        return majorityClusterAnswers(found, answers.length)?.[0]?.clusterId ?? first;
+        return keepAnswersOfMajorityCluster(found, answers.length)?.[0]?.clusterId ?? first;
       } catch (error) {
         const { errors } = error as AggregateError;
         if (errors.every(isPermanentRefusal)) throw errors[0];
-        if (clock.nowMs() > quietUntilMs) failures.recordFailure(errors[0]);
+        if (clock.nowMs() > quietUntilMs) failures.recordAndGetBackoffMs(errors[0]);
         await this.#condition.pause(CLUSTER_SEARCH_PAUSE_MS);
       }
     }
@@ -153,10 +160,10 @@ export class BackupAgent {
   }
 
   async #refreshMembersPeriodically(): Promise<void> {
-    while (!this.#condition.hasEnded()) {
+    while (!this.#condition.isClosed()) {
       await this.#condition.pause(MEMBER_REFRESH_INTERVAL_MS);
-      if (!this.#condition.hasEnded()) await this.#parts.sources.refresh();
-      if (!this.#condition.hasEnded() && this.#replacedClusterIds.size > 0)
+      if (!this.#condition.isClosed()) await this.#parts.sourceMembers.discoverMembers();
+      if (!this.#condition.isClosed() && this.#replacedClusterIds.size > 0)
         await this.#switchBackToFormerCluster();
     }
   }
@@ -166,12 +173,12 @@ export class BackupAgent {
    * cluster was down, a stale DNS name may have led the agent to the wrong cluster.
    */
   async #switchBackToFormerCluster(): Promise<void> {
-    const given = this.#parts.sources.all.filter(({ isConfigured }) => isConfigured);
+    const given = this.#parts.sourceMembers.all.filter(({ isAtConfiguredAddress }) => isAtConfiguredAddress);
     const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, CLUSTER_SEARCH_TIMEOUT_MS));
     const current = successfulAnswers(outcomes).filter(({ isCurrent }) => isCurrent);
     for (const [clusterId, { length }] of Map.groupBy(current, (reply) => reply.clusterId)) {
       if (this.#replacedClusterIds.has(clusterId) && 2 * length > given.length)
-        [...this.#backups].at(-1)?.switchToCluster(clusterId);
+        [...this.#runningBackups].at(-1)?.markReplacedBy(clusterId);
     }
   }
 }

@@ -1,11 +1,15 @@
 import { crc32 } from "node:zlib";
-import { sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { checksumOfSampleAtOrBefore } from "../../engine/kv/state/lineage.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import { lineageField, type BaseObjectName, type HistoryName } from "../archive/layout.ts";
+import {
+  lineageFieldForObjectName,
+  type ParsedBaseSnapshotName,
+  type HistoryName,
+} from "../archive/layout.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { BaseReply } from "../../net/wire/wire.ts";
 import { downloadSnapshot } from "../snapshot-download.ts";
-import type { MemberSource } from "./sources.ts";
+import type { SourceMember } from "./sources.ts";
 
 const CHUNK_TIMEOUT_MS = 30_000;
 
@@ -14,7 +18,7 @@ const CHUNK_TIMEOUT_MS = 30_000;
  * "unavailable" once `isWanted` returns false.
  */
 export function downloadBaseSnapshot(
-  source: MemberSource,
+  source: SourceMember,
   clusterId: string,
   base: BaseReply,
   isWanted: () => boolean,
@@ -34,7 +38,7 @@ export function newBaseSnapshotName(
   history: HistoryName,
   base: BaseReply,
   unique: string,
-): Omit<BaseObjectName, "kind"> {
+): Omit<ParsedBaseSnapshotName, "kind"> {
   const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
   const checksum = base.checksum + checksumText(crc32(unique));
   return {
@@ -43,6 +47,6 @@ export function newBaseSnapshotName(
     revision,
     timeMs,
     checksum,
-    ...lineageField(keys, runningChecksum, sampleChecksumAt(waypoints, index)),
+    ...lineageFieldForObjectName(keys, runningChecksum, checksumOfSampleAtOrBefore(waypoints, index)),
   };
 }

@@ -12,61 +12,70 @@
  */
 import { isDiskFull, nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { hasDivergedObjects, latestRelatedSpan } from "../archive/ancestry.ts";
-import { listArchivedHistories, writeBase, writeHash, writeMarker } from "../archive/archive-objects.ts";
-import { runningChecksumAtEnd, newestBaseAndLogBytes, type ArchivedHistory } from "../archive/catalogue.ts";
+import { hasDivergedObjects, lastSpanOfSameClusterOrLineage } from "../archive/ancestry.ts";
+import { listArchivedHistories, writeBase, writeStateHash, writeMarker } from "../archive/archive-objects.ts";
+import {
+  runningChecksumAtEnd,
+  sizesOfNewestBaseAndLaterLog,
+  type ArchivedHistory,
+} from "../archive/catalogue.ts";
 import { logDurationSinceBaseMs } from "../archive/times.ts";
-import { formatObjectName, historyFolder, markerFormat, type HistoryName } from "../archive/layout.ts";
+import {
+  formatObjectName,
+  historyFolder,
+  formatVersionFieldForMarker,
+  type HistoryName,
+} from "../archive/layout.ts";
 import { MissingArchiveKeyError } from "../objects/encryption.ts";
 import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
-import { readUpToDateState, findContinuation } from "./continuation.ts";
-import { FolderMonitor, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
-import { confirmedGaps, GapTracker } from "./gaps.ts";
-import { hasHashSince, StateHashSchedule } from "./hash-schedule.ts";
-import { LogQueue } from "./log-queue.ts";
+import { readUpToDateLogPosition, chooseHistoryToAppendTo } from "./continuation.ts";
+import { ArchiveFolderMonitor, ENCRYPTION_KEY_CONFLICT_TEXT } from "./folder-watch.ts";
+import { excludeGapsStillUploading, ArchiveGapTracker } from "./gaps.ts";
+import { hasStateHashSince, StateHashSchedule } from "./hash-schedule.ts";
+import { LogUploadQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { RestoreTester } from "./restore-tester.ts";
 import { IdleMarkerWriter } from "./quiet-notes.ts";
-import type { MemberSource } from "./sources.ts";
+import type { SourceMember } from "./sources.ts";
 import { runArchiveMaintenance } from "./maintenance.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
-import { drainQueue } from "./draining.ts";
-import { keepReporting, sendReport } from "./reporting.ts";
+import { waitForQueuedUploads } from "./draining.ts";
+import { keepReportingProgress, sendReport } from "./reporting.ts";
 
 /** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
 const SLOW_RPC_TIMEOUT_MS = 600_000;
 /** The minimum log size that triggers a new base snapshot, however small the data is. */
 const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
 /** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
-const LEADER_FALLBACK_DELAY_MS = 300;
-const FINAL_STATE_TIMEOUT_MS = 1000;
+const FALL_BACK_TO_LEADER_AFTER_MS = 300;
+const FINAL_PROGRESS_TIMEOUT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
-const UNREACHABLE_AFTER_MS = 1000;
+const CLUSTER_UNREACHABLE_AFTER_MS = 1000;
 /** A new agent marks its progress reports as unsure for this long, or until its first test restore ends. */
 const FIRST_RESTORE_TEST_WAIT_MS = 3000;
 
-export class ClusterBackup {
+export class ClusterBackupTask {
   readonly #parts: AgentParts;
-  readonly #divergedFolders: Set<string>;
+  readonly #foldersDivergedFromCluster: Set<string>;
   readonly #condition: ConditionVariable;
-  readonly #queue: LogQueue;
-  readonly #reader: LogReader;
-  readonly #tester: RestoreTester;
+  readonly #uploadQueue: LogUploadQueue;
+  readonly #logReader: LogReader;
+  readonly #restoreTester: RestoreTester;
   readonly #idleMarkerWriter: IdleMarkerWriter;
-  readonly #folderMonitor: FolderMonitor;
-  readonly #gaps: GapTracker;
+  readonly #folderMonitor: ArchiveFolderMonitor;
+  readonly #gapTracker: ArchiveGapTracker;
   readonly #hashSchedule = new StateHashSchedule();
-  readonly #listFailures: FailureLog;
-  readonly #storeFailures: FailureLog;
+  readonly #listingFailures: FailureLog;
+  readonly #uploadFailures: FailureLog;
   readonly #startMs: number;
   /** Identifies the archive folder that this backup writes to. `branch` is set after the archive is first listed. */
-  #history: HistoryName;
+  #historyName: HistoryName;
   /** The newest base snapshot after which all log entries are archived or queued, or null if there is none. */
-  #baseName: string | null = null;
-  /** The last log index that the archive can restore. Used only while `#baseName` is null. */
-  #restorableIndex: LogIndex = 0;
+  #latestBaseName: string | null = null;
+  /** The last log index that the archive can restore. Used only while `#latestBaseName` is null. */
+  #lastRestorableIndex: LogIndex = 0;
   /** The agent has read the log without gaps since this index. A new base must not be older, or a gap would follow it. */
   #gaplessSinceIndex: LogIndex = 0;
   #isBaseDue = false;
@@ -80,50 +89,63 @@ export class ClusterBackup {
   /** `refuted` is the set of archive folders whose log has diverged from the cluster's. This backup may add its folder. */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
-    this.#history = { clusterId };
-    this.#divergedFolders = refuted;
+    this.#historyName = { clusterId };
+    this.#foldersDivergedFromCluster = refuted;
     this.#startMs = parts.clock.nowMs();
     this.#condition = new ConditionVariable(parts.clock);
-    this.#queue = new LogQueue(this.#condition, parts.uploadIntervalMs);
-    this.#tester = new RestoreTester(parts, this.#condition);
-    this.#folderMonitor = new FolderMonitor(parts.store);
-    this.#gaps = new GapTracker(parts);
-    this.#listFailures = this.#failureLog("list the archive");
-    this.#storeFailures = this.#failureLog("bring the archive up to date");
-    this.#reader = new LogReader(
+    this.#uploadQueue = new LogUploadQueue(this.#condition, parts.uploadIntervalMs);
+    this.#restoreTester = new RestoreTester(parts, this.#condition);
+    this.#folderMonitor = new ArchiveFolderMonitor(parts.store);
+    this.#gapTracker = new ArchiveGapTracker(parts);
+    this.#listingFailures = this.#createFailureLog("list the archive");
+    this.#uploadFailures = this.#createFailureLog("bring the archive up to date");
+    this.#logReader = new LogReader(
       this.#condition,
-      parts.sources,
-      this.#queue,
+      parts.sourceMembers,
+      this.#uploadQueue,
       clusterId,
-      this.#failureLog("read the log"),
+      this.#createFailureLog("read the log"),
     );
-    this.#idleMarkerWriter = new IdleMarkerWriter(parts, this.#condition, this.#queue, this.#reader);
+    this.#idleMarkerWriter = new IdleMarkerWriter(parts, this.#condition, this.#uploadQueue, this.#logReader);
   }
 
   /** The archive can restore every write up to this entry. */
   get archivedIndex(): LogIndex {
-    if (this.#reader.successor !== null || this.#tester.damage !== null || this.#listFailures.cause !== null)
+    if (
+      this.#logReader.successorClusterId !== null ||
+      this.#restoreTester.damage !== null ||
+      this.#listingFailures.repeatedFailureMessage !== null
+    )
       return 0;
-    return this.#baseName === null ? this.#restorableIndex : this.#queue.uploadedIndex;
+    return this.#latestBaseName === null
+      ? this.#lastRestorableIndex
+      : this.#uploadQueue.writesUploadedThroughIndex;
   }
 
   get #isProgressUncertain(): boolean {
     const nowMs = this.#parts.clock.nowMs();
     // While no member answers, the agent cannot rule out that the cluster restarted from files older than the archive.
     const isUnconfirmed =
-      this.#archiveFault === null && nowMs > this.#reader.lastReadAtMs + UNREACHABLE_AFTER_MS;
-    return isUnconfirmed || (!this.#tester.hasResult && nowMs < this.#startMs + FIRST_RESTORE_TEST_WAIT_MS);
+      this.#archiveFault === null && nowMs > this.#logReader.lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
+    return (
+      isUnconfirmed || (!this.#restoreTester.hasResult && nowMs < this.#startMs + FIRST_RESTORE_TEST_WAIT_MS)
+    );
   }
 
   /** The archive's current problem, as text that completes "The archive …"; null if there is none. */
   get #archiveFault(): string | null {
-    if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
-    if (this.#reader.successor !== null) return "has another history than the cluster";
-    if (this.#listFailures.cause !== null) return `cannot be checked: ${this.#listFailures.cause}`;
-    if (this.#folderMonitor.hasKeyConflict) return KEY_CONFLICT_TEXT;
-    if (this.#baseName === null)
-      return `waits for a base${this.#storeFailures.cause === null ? "" : `: ${this.#storeFailures.cause}`}`;
-    return this.#tester.archiveFault ?? (this.#gaps.hasCheckedForGaps ? null : "is not checked for gaps yet");
+    if (this.#uploadQueue.awaitsVolumeRemount)
+      return "lacks writes that wait for the volume that was mounted before";
+    if (this.#logReader.successorClusterId !== null) return "has another history than the cluster";
+    if (this.#listingFailures.repeatedFailureMessage !== null)
+      return `cannot be checked: ${this.#listingFailures.repeatedFailureMessage}`;
+    if (this.#folderMonitor.hasEncryptionKeyConflict) return ENCRYPTION_KEY_CONFLICT_TEXT;
+    if (this.#latestBaseName === null)
+      return `waits for a base${this.#uploadFailures.repeatedFailureMessage === null ? "" : `: ${this.#uploadFailures.repeatedFailureMessage}`}`;
+    return (
+      this.#restoreTester.archiveFault ??
+      (this.#gapTracker.hasCheckedForGaps ? null : "is not checked for gaps yet")
+    );
   }
 
   /**
@@ -131,159 +153,183 @@ export class ClusterBackup {
    * diverged), or to null after `abort`. Rejects with RaftKvError after a permanent error.
    */
   async run(): Promise<string | null> {
-    const reader = this.#reader;
+    const reader = this.#logReader;
     const tasks = Promise.all([
       reader.run(),
       this.#keepListingArchive(),
-      this.#keepReporting(),
+      this.#keepReportingProgress(),
       this.#runArchiveTasks(),
     ]);
-    await Promise.race([tasks, this.#condition.until(() => reader.successor !== null)]);
-    if (reader.hasChecksumMismatch) this.#divergedFolders.add(historyFolder(this.#history));
-    if (reader.successor === this.#history.clusterId) await this.#sendReport().catch(nullIfRaftKvError);
-    return reader.successor;
+    await Promise.race([tasks, this.#condition.until(() => reader.successorClusterId !== null)]);
+    if (reader.hasChecksumMismatch) this.#foldersDivergedFromCluster.add(historyFolder(this.#historyName));
+    if (reader.successorClusterId === this.#historyName.clusterId)
+      await this.#sendReport().catch(nullIfRaftKvError);
+    return reader.successorClusterId;
   }
 
-  switchToCluster(successor: string): void {
-    this.#reader.stopReading(successor);
+  markReplacedBy(successor: string): void {
+    this.#logReader.stopReading(successor);
   }
 
   /** Archives all writes acknowledged before the call. Resolves to null, or to text that says why some may be missing. */
   async finish(timeoutMs: number): Promise<string | null> {
     const { clock, wallMs } = this.#parts;
-    const [reader, queue] = [this.#reader, this.#queue];
+    const [reader, queue] = [this.#logReader, this.#uploadQueue];
     const [startMs, timeMs] = [clock.nowMs(), Math.floor(wallMs())];
     const until = (holds: () => boolean): Promise<boolean> =>
       this.#condition.until(holds, startMs + timeoutMs - clock.nowMs());
-    const isReplaced = (): boolean => reader.successor !== null;
+    const isReplaced = (): boolean => reader.successorClusterId !== null;
     const isSilent = (): boolean =>
-      isReplaced() || clock.nowMs() > Math.max(startMs, reader.lastReadAtMs) + UNREACHABLE_AFTER_MS;
+      isReplaced() || clock.nowMs() > Math.max(startMs, reader.lastReadAtMs) + CLUSTER_UNREACHABLE_AFTER_MS;
     await until(() => reader.caughtUpAtMs >= startMs || isSilent());
-    const [isRead, lastIndex] = [reader.caughtUpAtMs >= startMs, queue.nextIndex - 1];
-    if (queue.uploadedIndex < lastIndex) queue.flushThrough(lastIndex);
-    await until(() => queue.uploadedIndex >= lastIndex);
+    const [isRead, lastIndex] = [reader.caughtUpAtMs >= startMs, queue.nextIndexToRead - 1];
+    if (queue.writesUploadedThroughIndex < lastIndex) queue.requestUploadThrough(lastIndex);
+    await until(() => queue.writesUploadedThroughIndex >= lastIndex);
     // List again, because objects may have been lost since the last listing.
     this.#listingRequestedAtMs = clock.nowMs();
     this.#condition.notifyAll();
     const isArchived = (): boolean =>
       this.#lastListingAtMs >= this.#listingRequestedAtMs &&
-      this.#baseName !== null &&
-      this.#tester.hasResult &&
-      !this.#tester.needsRetest &&
+      this.#latestBaseName !== null &&
+      this.#restoreTester.hasResult &&
+      !this.#restoreTester.needsRetest &&
       this.archivedIndex >= lastIndex;
-    const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.uploadedIndex >= lastIndex;
-    if (isDone && isRead) await this.#saveFinalState(timeMs);
+    const isDone =
+      isRead && !isReplaced() ? await until(isArchived) : queue.writesUploadedThroughIndex >= lastIndex;
+    if (isDone && isRead) await this.#recordFinalProgress(timeMs);
     this.abort();
-    if (this.#folderMonitor.hasKeyConflict) return KEY_CONFLICT_TEXT;
+    if (this.#folderMonitor.hasEncryptionKeyConflict) return ENCRYPTION_KEY_CONFLICT_TEXT;
     if (!isDone) return this.#archiveFault ?? "lacks the last writes: the next agent adds them";
-    if (this.#tester.hasResult && this.#tester.lastPassedAtMs === null) return this.#tester.archiveFault;
+    if (this.#restoreTester.hasResult && this.#restoreTester.lastPassedAtMs === null)
+      return this.#restoreTester.archiveFault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
   /** Uploads the entries that were read, however long that takes, and ends. */
   async drain(): Promise<void> {
-    const [reader, base] = [this.#reader, this.#baseName];
-    await drainQueue(this.#queue, this.#condition, {
+    const [reader, base] = [this.#logReader, this.#latestBaseName];
+    await waitForQueuedUploads(this.#uploadQueue, this.#condition, {
       log: this.#parts.log,
-      checkIntervalMs: this.#parts.listingIntervalMs,
+      volumeCheckIntervalMs: this.#parts.listingIntervalMs,
       volumeHasBase: async () => {
-        const folder = await this.#folderMonitor.list(this.#history, base, reader.lineage);
-        if (base === null) return folder !== null && !this.#queue.awaitsVolume;
+        const folder = await this.#folderMonitor.listOwnFolder(this.#historyName, base, reader.lineage);
+        if (base === null) return folder !== null && !this.#uploadQueue.awaitsVolumeRemount;
         return folder?.objects.some(({ name }) => name === base) === true;
       },
-      clusterStillHasLog: () => reader.clusterStillHasLog(),
+      clusterHasQueuedEntries: () => reader.clusterHasQueuedEntries(),
     });
     this.abort();
   }
 
   /** Resolves when uploads have paused because the archive's volume was replaced, or when the backup has ended. */
-  async untilAwaitingVolume(): Promise<void> {
-    await this.#condition.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
+  async untilPausedForMissingVolume(): Promise<void> {
+    await this.#condition.until(
+      () => this.#uploadQueue.awaitsVolumeRemount && !this.#uploadQueue.isUploading,
+    );
   }
 
   /** Aborts the backup. In-flight uploads may still complete. */
   abort(): void {
-    this.#condition.end();
+    this.#condition.close();
   }
 
   #hasEnded(): boolean {
-    return this.#condition.hasEnded() || this.#reader.successor !== null;
+    return this.#condition.isClosed() || this.#logReader.successorClusterId !== null;
   }
 
-  async #saveFinalState(timeMs: number): Promise<void> {
-    const steps = [this.#sendReport(), this.#idleMarkerWriter.writeAtStop(this.#history, timeMs)];
-    if (this.#hashSchedule.isLastHashOutdated(this.#queue.uploadedBytes)) steps.push(this.#storeHash());
+  async #recordFinalProgress(timeMs: number): Promise<void> {
+    const steps = [
+      this.#sendReport(),
+      this.#idleMarkerWriter.flushLogAndWriteFinalMarker(this.#historyName, timeMs),
+    ];
+    if (this.#hashSchedule.isLastHashOutdated(this.#uploadQueue.uploadedBytes))
+      steps.push(this.#uploadStateHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfRaftKvError))),
-      this.#condition.pause(FINAL_STATE_TIMEOUT_MS),
+      this.#condition.pause(FINAL_PROGRESS_TIMEOUT_MS),
     ]);
   }
 
   async #runArchiveTasks(): Promise<void> {
-    await this.#condition.until(() => this.#history.branch !== undefined);
+    await this.#condition.until(() => this.#historyName.branch !== undefined);
     const subject = {
-      waitForTestableBase: () => this.#prepareTestRestore(),
-      replaceBase: () => void (this.#isBaseDue = true),
+      waitForTestableBase: () => this.#waitForTestableBase(),
+      requestNewBase: () => void (this.#isBaseDue = true),
     };
-    const progress = { queue: this.#queue, reader: this.#reader };
+    const progress = { queue: this.#uploadQueue, reader: this.#logReader };
     await Promise.all([
-      this.#queue.keepUploading(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
-      this.#storeBasesAndHashes(),
-      this.#tester.run(subject),
-      runArchiveMaintenance(this.#parts, this.#history, this.#condition, progress, () =>
-        this.#tester.invalidateLastTest(),
+      this.#uploadQueue.keepUploading(
+        this.#parts.store,
+        this.#historyName,
+        this.#createFailureLog("write to the archive"),
+      ),
+      this.#keepUploadingBasesAndHashes(),
+      this.#restoreTester.run(subject),
+      runArchiveMaintenance(this.#parts, this.#historyName, this.#condition, progress, () =>
+        this.#restoreTester.invalidateLastTest(),
       ),
       this.#watchForGaps(),
     ]);
   }
 
-  async #prepareTestRestore(): Promise<string | null> {
-    this.#hashSchedule.isRequested = this.#hashSchedule.isLastHashOutdated(this.#queue.uploadedBytes);
+  async #waitForTestableBase(): Promise<string | null> {
+    this.#hashSchedule.isHashNeededNow = this.#hashSchedule.isLastHashOutdated(
+      this.#uploadQueue.uploadedBytes,
+    );
     this.#condition.notifyAll();
-    await this.#condition.until(() => this.#baseName !== null && !this.#hashSchedule.isRequested);
-    return this.#hasEnded() ? null : this.#baseName;
+    await this.#condition.until(() => this.#latestBaseName !== null && !this.#hashSchedule.isHashNeededNow);
+    return this.#hasEnded() ? null : this.#latestBaseName;
   }
 
   async #keepListingArchive(): Promise<void> {
     const { listingIntervalMs, retentionMs, clock } = this.#parts;
     while (!this.#hasEnded()) {
       try {
-        if (this.#history.branch === undefined) await this.#findResumePoint();
+        if (this.#historyName.branch === undefined) await this.#findResumePoint();
         const startMs = clock.nowMs();
-        await this.#checkFolderListing();
+        await this.#reconcileWithArchiveFolder();
         this.#lastListingAtMs = startMs;
-        this.#listFailures.recordSuccess();
+        this.#listingFailures.recordSuccess();
         this.#condition.notifyAll();
         await this.#condition.until(
           () =>
-            this.#queue.uploadedBytes >= this.#relistAtUploadedBytes ||
+            this.#uploadQueue.uploadedBytes >= this.#relistAtUploadedBytes ||
             startMs < this.#listingRequestedAtMs ||
-            (this.#baseName !== null && !this.#gaps.hasCheckedForGaps),
+            (this.#latestBaseName !== null && !this.#gapTracker.hasCheckedForGaps),
           Math.min(listingIntervalMs, retentionMs / 4),
         );
       } catch (error) {
         if (error instanceof MissingArchiveKeyError) throw error;
-        if (!this.#hasEnded()) await this.#condition.pause(this.#listFailures.recordFailure(error));
+        if (!this.#hasEnded())
+          await this.#condition.pause(this.#listingFailures.recordAndGetBackoffMs(error));
       }
     }
   }
 
   /** Finds the folder and log index at which to resume. Rejects with MissingArchiveKeyError if an encryption key is needed. */
   async #findResumePoint(): Promise<void> {
-    const { store, sources, log, wallMs } = this.#parts;
-    const { clusterId } = this.#history;
+    const { store, sourceMembers, log, wallMs } = this.#parts;
+    const { clusterId } = this.#historyName;
     store.acceptVolume?.();
     const histories = await listArchivedHistories(store);
-    const member = await readUpToDateState(await this.#waitForSource(), clusterId);
-    const continuation = await findContinuation(histories, member, sources, this.#divergedFolders);
+    const member = await readUpToDateLogPosition(await this.#waitForSource(), clusterId);
+    const continuation = await chooseHistoryToAppendTo(
+      histories,
+      member,
+      sourceMembers,
+      this.#foldersDivergedFromCluster,
+    );
     const { history, originMarkers, followsLoad } = continuation;
     const span = history.spans.at(-1);
-    const base = (span ?? latestRelatedSpan(histories, clusterId, member))?.bases.at(-1);
+    const base = (span ?? lastSpanOfSameClusterOrLineage(histories, clusterId, member))?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
-    const stamp = { ...markerFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
+    const stamp = {
+      ...formatVersionFieldForMarker(member.waypoints.length > 0),
+      timeMs: Math.floor(wallMs()),
+    };
     for (const origin of originMarkers) await writeMarker(store, { ...origin, ...stamp });
-    this.#reader.setLineage(member);
-    this.#history = { clusterId, branch: history.branch };
+    this.#logReader.setLineage(member);
+    this.#historyName = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
       if (history.branch > 1 && !followsLoad)
         log.error(
@@ -294,38 +340,41 @@ export class ClusterBackup {
     }
     log.info("continuing the archive", { cluster: clusterId, ...span.last });
     if (hasOtherKeys) log.info("the keys have changed; storing a new base");
-    this.#readLogAfter(span.last.index, runningChecksumAtEnd(span));
-    this.#baseName = hasOtherKeys ? null : base.name;
-    this.#hashSchedule.isRequested = !hasHashSince(history, base.index);
+    this.#positionReaderAfter(span.last.index, runningChecksumAtEnd(span));
+    this.#latestBaseName = hasOtherKeys ? null : base.name;
+    this.#hashSchedule.isHashNeededNow = !hasStateHashSince(history, base.index);
   }
 
-  async #checkFolderListing(): Promise<void> {
-    const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#baseName];
-    const { nextUploadIndex, uploadedBytes } = this.#queue;
-    const { otherAgentUploadIndex: shared } = this.#gaps;
-    const folder = await this.#folderMonitor.list(this.#history, base, reader.lineage);
+  async #reconcileWithArchiveFolder(): Promise<void> {
+    const [{ clusterId }, reader, base] = [this.#historyName, this.#logReader, this.#latestBaseName];
+    const { nextUploadIndex, uploadedBytes } = this.#uploadQueue;
+    const { lastIndexOtherAgentMayUpload: shared } = this.#gapTracker;
+    const folder = await this.#folderMonitor.listOwnFolder(this.#historyName, base, reader.lineage);
     if (this.#hasEnded()) return;
     if (folder === null) {
-      this.#queue.awaitsVolume = true;
+      this.#uploadQueue.awaitsVolumeRemount = true;
       return reader.stopReading();
     }
     // Another agent may have archived newer entries. Refresh the lineage before concluding that the logs diverge.
     if (hasDivergedObjects(folder, reader.lineage))
-      reader.advanceLineage(await readUpToDateState(await this.#waitForSource(), clusterId));
+      reader.advanceLineage(await readUpToDateLogPosition(await this.#waitForSource(), clusterId));
     if (hasDivergedObjects(folder, reader.lineage)) {
       // Drop the queued entries. The cluster still has them, so the next backup archives them in its new folder.
       reader.continueAt(0, 0);
       return reader.stopReading();
     }
-    if (await this.#folderMonitor.detectDamage(folder.objects)) this.#tester.invalidateLastTest();
-    this.#gaps.recordListing(
-      confirmedGaps(folder.gaps, nextUploadIndex, shared),
-      base !== null && base === this.#baseName,
+    if (await this.#folderMonitor.hasAlteredOrUnreadableObject(folder.objects))
+      this.#restoreTester.invalidateLastTest();
+    this.#gapTracker.recordGapsFromListing(
+      excludeGapsStillUploading(folder.gaps, nextUploadIndex, shared),
+      base !== null && base === this.#latestBaseName,
     );
     this.#scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
     this.#condition.notifyAll();
-    void this.#idleMarkerWriter.writeIfIdle(this.#history, folder);
-    await this.#folderMonitor.checkOtherHistories(this.#parts, folder, () => reader.clusterStillHasLog());
+    void this.#idleMarkerWriter.writeIfIdle(this.#historyName, folder);
+    await this.#folderMonitor.checkForLostOrAmbiguousHistory(this.#parts, folder, () =>
+      reader.clusterHasQueuedEntries(),
+    );
   }
 
   /** Schedules a base snapshot if objects are lost or the log is large. Read the last three arguments before listing. */
@@ -338,162 +387,166 @@ export class ClusterBackup {
     const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#parts;
     const span = spans.at(-1);
     const { baseBytes, logBytes } =
-      span === undefined ? { baseBytes: 0, logBytes: 0 } : newestBaseAndLogBytes(span);
+      span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesOfNewestBaseAndLaterLog(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
     // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
     this.#relistAtUploadedBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
-    if (base === null || base !== this.#baseName) return;
+    if (base === null || base !== this.#latestBaseName) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
       log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
-      this.#restorableIndex = span?.last.index ?? 0;
+      this.#lastRestorableIndex = span?.last.index ?? 0;
       this.#gaplessSinceIndex = neededIndex - 1;
-      this.#baseName = null;
+      this.#latestBaseName = null;
       return;
     }
     if (!span.bases.some(({ name }) => name === base))
-      [this.#baseName, this.#hashSchedule.isRequested] = [span.bases.at(-1)?.name ?? null, true];
-    if (base !== this.#baseName) this.#tester.invalidateLastTest();
+      [this.#latestBaseName, this.#hashSchedule.isHashNeededNow] = [span.bases.at(-1)?.name ?? null, true];
+    if (base !== this.#latestBaseName) this.#restoreTester.invalidateLastTest();
     this.#isBaseDue ||= logBytes >= dueBytes || logDurationSinceBaseMs(span) > retentionMs / 2;
   }
 
-  async #storeBasesAndHashes(): Promise<void> {
-    const [condition, queue] = [this.#condition, this.#queue];
-    const needsBase = (): boolean => this.#baseName === null || this.#isBaseDue;
+  async #keepUploadingBasesAndHashes(): Promise<void> {
+    const [condition, queue] = [this.#condition, this.#uploadQueue];
+    const needsBase = (): boolean => this.#latestBaseName === null || this.#isBaseDue;
     let seenBytes = 0;
     while (!this.#hasEnded()) {
       try {
         const isHashDue = this.#hashSchedule.isDue(queue.uploadedBytes > seenBytes, condition.clock.nowMs());
         seenBytes = queue.uploadedBytes;
-        const isReplacing = this.#isBaseDue && this.#tester.damage !== null;
-        if (this.#baseName !== null && isHashDue && !isReplacing) await this.#storeHash();
-        if (needsBase()) await this.#storeBase();
-        this.#storeFailures.recordSuccess();
+        const isReplacing = this.#isBaseDue && this.#restoreTester.damage !== null;
+        if (this.#latestBaseName !== null && isHashDue && !isReplacing) await this.#uploadStateHash();
+        if (needsBase()) await this.#takeAndUploadBase();
+        this.#uploadFailures.recordSuccess();
         condition.notifyAll();
         await condition.until(
-          () => needsBase() || this.#hashSchedule.isRequested || queue.uploadedBytes > seenBytes,
+          () => needsBase() || this.#hashSchedule.isHashNeededNow || queue.uploadedBytes > seenBytes,
         );
       } catch (error) {
         // If the disk is full and no base is stored, drop the queued entries to leave the space for the base.
-        if (this.#baseName === null && (queue.awaitsBase ||= isDiskFull(error)))
-          this.#reader.continueAt(0, 0);
-        if (!this.#hasEnded()) await condition.pause(this.#storeFailures.recordFailure(error));
+        if (this.#latestBaseName === null && (queue.awaitsBase ||= isDiskFull(error)))
+          this.#logReader.continueAt(0, 0);
+        if (!this.#hasEnded()) await condition.pause(this.#uploadFailures.recordAndGetBackoffMs(error));
       }
     }
   }
 
-  async #storeBase(): Promise<void> {
+  async #takeAndUploadBase(): Promise<void> {
     const { store, log, agentId, clock } = this.#parts;
-    const [{ clusterId }, queue] = [this.#history, this.#queue];
+    const [{ clusterId }, queue] = [this.#historyName, this.#uploadQueue];
     const source = await this.#waitForSource();
     const base = await source.call("TakeBase", { clusterId }, SLOW_RPC_TIMEOUT_MS);
     const { index, revision, runningChecksum, waypoints } = base;
-    this.#reader.advanceLineage({ appliedIndex: index, waypoints });
+    this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
     const isWanted = (): boolean =>
-      !this.#hasEnded() && queue.nextIndex > 0 && index >= this.#gaplessSinceIndex;
-    if (this.#gaplessSinceIndex === 0) this.#gaps.recordArchivingStart(index);
-    if (queue.nextIndex === 0 && index >= this.#gaplessSinceIndex) this.#readLogAfter(index, runningChecksum);
+      !this.#hasEnded() && queue.nextIndexToRead > 0 && index >= this.#gaplessSinceIndex;
+    if (this.#gaplessSinceIndex === 0) this.#gapTracker.recordArchivingStart(index);
+    if (queue.nextIndexToRead === 0 && index >= this.#gaplessSinceIndex)
+      this.#positionReaderAfter(index, runningChecksum);
     // First upload the entries up to the base. A restarted agent resumes at the base, so it would never upload them.
-    queue.flushThrough(index);
+    queue.requestUploadThrough(index);
     await this.#condition.until(() => queue.nextUploadIndex > index || !isWanted());
     if (!isWanted())
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    const name = newBaseSnapshotName(this.#history, base, `${agentId} ${clock.nowMs()}`);
+    const name = newBaseSnapshotName(this.#historyName, base, `${agentId} ${clock.nowMs()}`);
     await writeBase(store, name, downloadBaseSnapshot(source, clusterId, base, isWanted), base.totalBytes);
     log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
     if (!isWanted()) return;
-    if (this.#baseName === null) this.#gaps.hasCheckedForGaps = false;
-    this.#baseName = formatObjectName({ ...name, kind: "base" });
+    if (this.#latestBaseName === null) this.#gapTracker.hasCheckedForGaps = false;
+    this.#latestBaseName = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
-    this.#hashSchedule.isRequested = true;
+    this.#hashSchedule.isHashNeededNow = true;
     queue.awaitsBase = false;
     // List the folder now to record the new base, so that later listings can detect if it is altered.
     this.#relistAtUploadedBytes = 0;
-    this.#tester.requestTest();
+    this.#restoreTester.requestTest();
   }
 
-  async #storeHash(): Promise<void> {
+  async #uploadStateHash(): Promise<void> {
     const { store, clock, uploadIntervalMs } = this.#parts;
-    const { clusterId, branch } = this.#history;
+    const { clusterId, branch } = this.#historyName;
     const source = await this.#waitForSource();
     // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
-    await readUpToDateState(source, clusterId);
+    await readUpToDateLogPosition(source, clusterId);
     const startMs = clock.nowMs();
     const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, SLOW_RPC_TIMEOUT_MS);
     const tookMs = clock.nowMs() - startMs;
-    this.#reader.advanceLineage({ appliedIndex: index, waypoints });
-    this.#queue.flushThrough(index);
-    await this.#condition.until(() => this.#queue.nextUploadIndex > index || this.#baseName === null);
-    if (this.#hasEnded() || this.#baseName === null) return;
-    this.#hashSchedule.uploadedBytesAtLastHash = this.#queue.uploadedBytes;
-    await writeHash(store, clusterId, index, hash, branch);
-    this.#hashSchedule.recordStored(clock.nowMs(), tookMs, uploadIntervalMs);
+    this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
+    this.#uploadQueue.requestUploadThrough(index);
+    await this.#condition.until(
+      () => this.#uploadQueue.nextUploadIndex > index || this.#latestBaseName === null,
+    );
+    if (this.#hasEnded() || this.#latestBaseName === null) return;
+    this.#hashSchedule.uploadedBytesAtLastHash = this.#uploadQueue.uploadedBytes;
+    await writeStateHash(store, clusterId, index, hash, branch);
+    this.#hashSchedule.recordHashUploaded(clock.nowMs(), tookMs, uploadIntervalMs);
     this.#condition.notifyAll();
   }
 
   async #watchForGaps(): Promise<void> {
-    const [condition, queue, reader] = [this.#condition, this.#queue, this.#reader];
+    const [condition, queue, reader] = [this.#condition, this.#uploadQueue, this.#logReader];
     while ((await condition.until(() => reader.isNextEntryCompacted)) && !this.#hasEnded()) {
-      const lostIndex = queue.nextIndex;
-      queue.flushThrough(lostIndex - 1);
-      await condition.until(() => queue.nextUploadIndex >= lostIndex || queue.nextIndex === 0);
-      if (condition.hasEnded() || !reader.isNextEntryCompacted || queue.nextIndex !== lostIndex) continue;
+      const lostIndex = queue.nextIndexToRead;
+      queue.requestUploadThrough(lostIndex - 1);
+      await condition.until(() => queue.nextUploadIndex >= lostIndex || queue.nextIndexToRead === 0);
+      if (condition.isClosed() || !reader.isNextEntryCompacted || queue.nextIndexToRead !== lostIndex)
+        continue;
       this.#parts.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
-        { cluster: this.#history.clusterId, firstMissingIndex: lostIndex },
+        { cluster: this.#historyName.clusterId, firstMissingIndex: lostIndex },
       );
-      this.#restorableIndex = this.archivedIndex;
-      this.#baseName = null;
+      this.#lastRestorableIndex = this.archivedIndex;
+      this.#latestBaseName = null;
       this.#gaplessSinceIndex = lostIndex;
       reader.continueAt(0, 0);
       condition.notifyAll();
     }
   }
 
-  #readLogAfter(index: LogIndex, checksum: number): void {
+  #positionReaderAfter(index: LogIndex, checksum: number): void {
     this.#gaplessSinceIndex = index;
-    this.#reader.continueAt(index + 1, checksum);
+    this.#logReader.continueAt(index + 1, checksum);
   }
 
-  #keepReporting(): Promise<void> {
-    const failures = this.#failureLog("report to the members");
+  #keepReportingProgress(): Promise<void> {
+    const failures = this.#createFailureLog("report to the members");
     const isOver = (): boolean => this.#hasEnded();
-    return keepReporting(() => this.#sendReport(), isOver, this.#condition, failures);
+    return keepReportingProgress(() => this.#sendReport(), isOver, this.#condition, failures);
   }
 
   async #sendReport(): Promise<void> {
     const { agentId, archiveName, uploadIntervalMs, clock } = this.#parts;
-    const { lastPassedAtMs } = this.#tester;
+    const { lastPassedAtMs } = this.#restoreTester;
     const report = {
-      clusterId: this.#history.clusterId,
+      clusterId: this.#historyName.clusterId,
       agentId,
       archive: archiveName,
       intervalMs: Math.ceil(uploadIntervalMs),
       archivedIndex: this.archivedIndex,
-      neededIndex: this.#queue.nextUploadIndex,
+      neededIndex: this.#uploadQueue.nextUploadIndex,
       isUnsure: this.#isProgressUncertain,
       fault: this.#archiveFault ?? "",
       ...this.#folderMonitor.otherHistoryFindings,
-      ...this.#gaps.progressReportFields(this.#reader.caughtUpTimeOfDayMs),
+      ...this.#gapTracker.progressReportFields(this.#logReader.memberWallClockAtCatchUpMs),
       ...(lastPassedAtMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - lastPassedAtMs) }),
     };
-    const { source, lastReadAtMs } = this.#reader;
+    const { source, lastReadAtMs } = this.#logReader;
     if (source === null) return;
     // If no member serves the log, report to all members. After a quorum loss, each compares its log with the archive.
-    const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + UNREACHABLE_AFTER_MS;
-    await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
+    const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
+    await sendReport(report, source, isUnserved ? this.#parts.sourceMembers.all : []);
   }
 
-  async #waitForSource(): Promise<MemberSource> {
-    await this.#condition.until(() => this.#reader.source !== null);
+  async #waitForSource(): Promise<SourceMember> {
+    await this.#condition.until(() => this.#logReader.source !== null);
     await this.#condition.until(
-      () => !this.#reader.isReadingFromLeader || this.#parts.sources.all.length === 1,
-      LEADER_FALLBACK_DELAY_MS,
+      () => !this.#logReader.isReadingFromLeader || this.#parts.sourceMembers.all.length === 1,
+      FALL_BACK_TO_LEADER_AFTER_MS,
     );
-    if (this.#reader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");
-    return this.#reader.source;
+    if (this.#logReader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");
+    return this.#logReader.source;
   }
 
-  #failureLog(task: string): FailureLog {
+  #createFailureLog(task: string): FailureLog {
     return new FailureLog(this.#parts.clock, this.#parts.log, task);
   }
 }

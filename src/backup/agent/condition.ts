@@ -1,27 +1,27 @@
 import type { Clock } from "../../base/clock.ts";
 import { MAX_TIMER_MS } from "../../base/time.ts";
 
-/** A condition variable with timeouts, for the tasks of an agent. `end` releases all waiters. */
+/** A condition variable with timeouts, for the tasks of an agent. `close` releases all waiters. */
 export class ConditionVariable {
   readonly clock: Clock;
   readonly #waiters = new Set<() => void>();
-  #hasEnded = false;
+  #isClosed = false;
 
   constructor(clock: Clock) {
     this.clock = clock;
   }
 
-  /** Returns whether `end` was called. This is a method because TypeScript would wrongly narrow a property across an await. */
-  hasEnded(): boolean {
-    return this.#hasEnded;
+  /** Returns whether `close` was called. This is a method because TypeScript would wrongly narrow a property across an await. */
+  isClosed(): boolean {
+    return this.#isClosed;
   }
 
   /**
-   * Waits until `holds` returns true, `timeoutMs` passes or `end` is called. Resolves to the final result of `holds`,
+   * Waits until `holds` returns true, `timeoutMs` passes or `close` is called. Resolves to the final result of `holds`,
    * which is evaluated at each `notifyAll`.
    */
   until(holds: () => boolean, timeoutMs: number = Infinity): Promise<boolean> {
-    if (this.#hasEnded || holds()) return Promise.resolve(holds());
+    if (this.#isClosed || holds()) return Promise.resolve(holds());
     return new Promise((resolve) => {
       const settle = (): void => {
         timer?.cancel();
@@ -29,7 +29,7 @@ export class ConditionVariable {
         resolve(holds());
       };
       const test = (): void => {
-        if (this.#hasEnded || holds()) settle();
+        if (this.#isClosed || holds()) settle();
       };
       const timer =
         timeoutMs === Infinity ? null : this.clock.setTimer(Math.min(timeoutMs, MAX_TIMER_MS), settle);
@@ -45,8 +45,8 @@ export class ConditionVariable {
     for (const test of this.#waiters) test();
   }
 
-  end(): void {
-    this.#hasEnded = true;
+  close(): void {
+    this.#isClosed = true;
     this.notifyAll();
   }
 }

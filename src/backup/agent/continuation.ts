@@ -5,7 +5,10 @@
 import { successfulAnswers, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
-import { SEVERED_LINEAGE_CHECKSUM, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import {
+  NEVER_MATCHING_LINEAGE_CHECKSUM,
+  checksumOfSampleAtOrBefore,
+} from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { checkObjectAncestry, lastCommonIndex, hasDivergedObjects } from "../archive/ancestry.ts";
@@ -13,11 +16,11 @@ import { buildArchivedHistory, type ArchivedHistory } from "../archive/catalogue
 import { lastKnownCommittedIndex, findOriginMarker } from "../archive/choice.ts";
 import {
   historyFolder,
-  markerFormat,
+  formatVersionFieldForMarker,
   type ArchivePosition,
-  type OriginMarkerName,
+  type ParsedOriginMarkerName,
 } from "../archive/layout.ts";
-import type { MemberSource, MemberSources } from "./sources.ts";
+import type { SourceMember, SourceMembers } from "./sources.ts";
 import { listArchivedHistories, writeMarker } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 
@@ -25,20 +28,20 @@ const CALL_TIMEOUT_MS = 5000;
 /** How many log entries to search backwards for a timestamp, when matching an archive of release 0.3 to a cluster. */
 const MAX_TIMESTAMP_SEARCH_ENTRIES = 32;
 
-export interface ArchiveContinuation {
+export interface HistoryToAppendTo {
   /** The contents of the archive folder to append to. A new folder has no objects. */
   readonly history: ArchivedHistory;
   /**
    * For a new folder, the markers that record where its log branches off from each existing folder's log. They are
    * stored before any data.
    */
-  readonly originMarkers: readonly Omit<OriginMarkerName, "timeMs">[];
+  readonly originMarkers: readonly Omit<ParsedOriginMarkerName, "timeMs">[];
   /** Whether a new folder is needed only because the cluster is a standby that has loaded a fresh copy of its source. */
   readonly followsLoad?: boolean;
 }
 
 /** Reads a member's log position and lineage. Rejects with RaftKvError unless the member has every acknowledged write. */
-export async function readUpToDateState(source: MemberSource, clusterId: string): Promise<LogReply> {
+export async function readUpToDateLogPosition(source: SourceMember, clusterId: string): Promise<LogReply> {
   const reply = await source.call("ReadLog", { clusterId }, CALL_TIMEOUT_MS);
   if (reply.isCurrent && reply.clusterId === clusterId) return reply;
   throw new RaftKvError("unavailable", "the cluster has no leader");
@@ -49,12 +52,12 @@ export async function readUpToDateState(source: MemberSource, clusterId: string)
  * `histories` was listed. `divergedFolders` are skipped, because their entries are known to differ from the cluster's
  * even though their lineage samples match. Rejects with RaftKvError.
  */
-export async function findContinuation(
+export async function chooseHistoryToAppendTo(
   histories: readonly ArchivedHistory[],
   member: LogReply,
-  sources: MemberSources,
+  sources: SourceMembers,
   divergedFolders: ReadonlySet<string>,
-): Promise<ArchiveContinuation> {
+): Promise<HistoryToAppendTo> {
   const { clusterId, waypoints } = member;
   const own = histories
     .filter((each) => each.clusterId === clusterId)
@@ -65,7 +68,7 @@ export async function findContinuation(
   // snapshot.
   const filled = histories.filter((each) => lastKnownCommittedIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
-  const origins = filled.map((other): Omit<OriginMarkerName, "timeMs"> => {
+  const origins = filled.map((other): Omit<ParsedOriginMarkerName, "timeMs"> => {
     const [parent, shared] = [historyFolder(other), lastCommonIndex(other, member)];
     const index = divergedFolders.has(parent)
       ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
@@ -73,7 +76,9 @@ export async function findContinuation(
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownCommittedIndex(other) };
   });
   const followsLoad = own.every(
-    (each) => sampleChecksumAt(waypoints, lastKnownCommittedIndex(each) || 1) === SEVERED_LINEAGE_CHECKSUM,
+    (each) =>
+      checksumOfSampleAtOrBefore(waypoints, lastKnownCommittedIndex(each) || 1) ===
+      NEVER_MATCHING_LINEAGE_CHECKSUM,
   );
   return {
     history: buildArchivedHistory(clusterId, [], { branch, notes: [] }),
@@ -86,7 +91,7 @@ export async function findContinuation(
  * Writes a marker that records that the cluster of `own` is still running, if a newer folder in the archive claims to
  * have replaced that cluster. A restore drill can leave such a folder. Resolves to the catalogues of all folders.
  */
-export async function recordClusterStillRunning(
+export async function recordClusterWasNotReplaced(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
   own: ArchivedHistory,
   isRunning: () => Promise<boolean>,
@@ -100,7 +105,7 @@ export async function recordClusterStillRunning(
         kind: "origin",
         // Use the same format as the other folder's origin marker, so that a release that can read one marker can read
         // both.
-        ...markerFormat(findOriginMarker(other, own)?.format !== 1),
+        ...formatVersionFieldForMarker(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,
         index: 0,
@@ -114,7 +119,7 @@ export async function recordClusterStillRunning(
 async function clusterContinuesHistory(
   history: ArchivedHistory,
   member: LogReply,
-  sources: MemberSources,
+  sources: SourceMembers,
 ): Promise<boolean> {
   const last = history.objects.findLast((each) => each.kind !== "hash");
   if (last === undefined || hasDivergedObjects(history, member)) return false;
@@ -132,11 +137,11 @@ async function clusterContinuesHistory(
  * 0.3 have no lineage samples, so this is how they are matched to a cluster.
  */
 async function hasMatchingEntryTime(
-  source: MemberSource,
+  source: SourceMember,
   clusterId: string,
   { index, timeMs }: ArchivePosition,
 ): Promise<boolean> {
-  await readUpToDateState(source, clusterId);
+  await readUpToDateLogPosition(source, clusterId);
   for (let from = index; from > Math.max(0, index - MAX_TIMESTAMP_SEARCH_ENTRIES); from--) {
     const reply = await source.call("ReadLog", { clusterId, from }, CALL_TIMEOUT_MS);
     const payload = entriesFromWire(from, reply.entries)[0]?.payload;

@@ -9,7 +9,7 @@ const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };
 /** Logs the failures of a retried task, at most once a minute. After a logged failure, the next success is logged too. */
 export class FailureLog {
   /** The latest error message, once the task has failed at least twice in a row; otherwise null. */
-  cause: string | null = null;
+  repeatedFailureMessage: string | null = null;
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #taskDescription: string;
@@ -25,10 +25,10 @@ export class FailureLog {
   }
 
   /** Records a failure, and returns the delay before the next attempt. Rethrows any error that is not a RaftKvError. */
-  recordFailure(error: unknown): number {
+  recordAndGetBackoffMs(error: unknown): number {
     if (!(error instanceof RaftKvError)) throw error;
     this.#consecutiveFailures += 1;
-    if (this.#consecutiveFailures > 1) this.cause = error.message;
+    if (this.#consecutiveFailures > 1) this.repeatedFailureMessage = error.message;
     if (this.#clock.nowMs() >= this.#suppressLogUntilMs) {
       this.#suppressLogUntilMs = this.#clock.nowMs() + LOG_INTERVAL_MS;
       this.#hasLoggedFailure = true;
@@ -45,6 +45,6 @@ export class FailureLog {
       this.#log.info(`can ${this.#taskDescription} again`, { failures: this.#consecutiveFailures });
     this.#hasLoggedFailure = false;
     this.#consecutiveFailures = 0;
-    this.cause = null;
+    this.repeatedFailureMessage = null;
   }
 }

@@ -9,10 +9,10 @@ import { type ObjectStore, ArchiveVolumeChangedError } from "../objects/object-s
 import { listArchivedHistories, readArchivedHistory } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import { hasDivergedObjects, type AppliedLineage } from "../archive/ancestry.ts";
-import { findHistoryLostToEmptyStart } from "../archive/emptied.ts";
-import { historyChoiceAdvice, fullHistoryId } from "../archive/choice-advice.ts";
+import { findHistoryReplacedByEmptyCluster } from "../archive/emptied.ts";
+import { historyChoiceAdvice, historyIdWithBranch } from "../archive/choice-advice.ts";
 import type { AgentParts } from "./agent-parts.ts";
-import { recordClusterStillRunning } from "./continuation.ts";
+import { recordClusterWasNotReplaced } from "./continuation.ts";
 
 /**
  * After each listing, this many new objects of each kind are opened. The listing alone cannot show that an object was
@@ -23,16 +23,16 @@ const OBJECTS_TO_SAMPLE_PER_KIND = 3;
 const LISTINGS_TO_CLEAR_KEY_CONFLICT = 3;
 
 /** The problem that is reported when two agents use different encryption keys. It completes the sentence "The archive …". */
-export const KEY_CONFLICT_TEXT =
+export const ENCRYPTION_KEY_CONFLICT_TEXT =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
-export class FolderMonitor {
-  /** What the last `checkOtherHistories` has found, as fields of the agent's report. */
+export class ArchiveFolderMonitor {
+  /** What the last `checkForLostOrAmbiguousHistory` has found, as fields of the agent's report. */
   otherHistoryFindings: { readonly lostHistory?: string; readonly choice?: string } = {};
   #lastLoggedAdvice: string | null = null;
   readonly #store: ObjectStore;
   /** The size and modification time of each object in the last listing, by object name. */
-  #fingerprints: ReadonlyMap<string, string> | null = null;
+  #sizeAndMtimeByObjectName: ReadonlyMap<string, string> | null = null;
   #listingsSinceKeyConflict = Infinity;
   #hasUncheckedRemount = false;
 
@@ -41,7 +41,7 @@ export class FolderMonitor {
   }
 
   /** Whether another agent is overwriting this agent's objects, using an encryption key that this agent lacks. */
-  get hasKeyConflict(): boolean {
+  get hasEncryptionKeyConflict(): boolean {
     return this.#listingsSinceKeyConflict < LISTINGS_TO_CLEAR_KEY_CONFLICT;
   }
 
@@ -49,7 +49,7 @@ export class FolderMonitor {
    * Lists the backup's folder. Resolves to null if the archive's volume was replaced and the backup cannot continue on
    * the new one. That is the case if the snapshot `base` is missing there, or if the log there diverges from `lineage`.
    */
-  async list(
+  async listOwnFolder(
     { clusterId, branch }: HistoryName,
     base: string | null,
     lineage: AppliedLineage,
@@ -69,10 +69,10 @@ export class FolderMonitor {
   }
 
   /** Resolves to whether an object has changed since its upload or the last listing, or a new object is unreadable. */
-  async detectDamage(listing: readonly ArchiveObject[]): Promise<boolean> {
+  async hasAlteredOrUnreadableObject(listing: readonly ArchiveObject[]): Promise<boolean> {
     const objects = listing.filter(({ kind }) => kind !== "hash");
-    const before = this.#fingerprints;
-    this.#fingerprints = new Map(objects.map((each) => [each.name, fingerprintOf(each)]));
+    const before = this.#sizeAndMtimeByObjectName;
+    this.#sizeAndMtimeByObjectName = new Map(objects.map((each) => [each.name, fingerprintOf(each)]));
     if (before === null) return false;
     if (this.#hasUncheckedRemount) {
       this.#hasUncheckedRemount = false;
@@ -96,19 +96,19 @@ export class FolderMonitor {
    * - `lostHistory`: this cluster started empty and replaced a cluster whose keys are still in the archive.
    * - `choice`: a restore has several histories to choose from, so it needs --from-cluster to select this one.
    */
-  async checkOtherHistories(
+  async checkForLostOrAmbiguousHistory(
     parts: AgentParts,
     own: ArchivedHistory,
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
     const { log, archiveArguments = [this.#store.location] } = parts;
-    const all = await recordClusterStillRunning(parts, own, isRunning);
+    const all = await recordClusterWasNotReplaced(parts, own, isRunning);
     const lost = own.notes.some(({ kind }) => kind === "origin")
-      ? findHistoryLostToEmptyStart(all, own)
+      ? findHistoryReplacedByEmptyCluster(all, own)
       : null;
     const choice = historyChoiceAdvice(own, all, archiveArguments);
     this.otherHistoryFindings = {
-      ...(lost !== null && { lostHistory: fullHistoryId(lost) }),
+      ...(lost !== null && { lostHistory: historyIdWithBranch(lost) }),
       ...(choice !== null && { choice }),
     };
     if (own.spans.length === 0 || choice === this.#lastLoggedAdvice) return;

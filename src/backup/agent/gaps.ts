@@ -1,6 +1,6 @@
 /** Decides which gaps (ranges of the log that cannot be restored) a backup agent reports, and describes them (rule K2). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import type { Gap } from "../archive/catalogue.ts";
+import type { ArchiveGap } from "../archive/catalogue.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
 import { MAX_DATE_MS } from "../../base/time.ts";
@@ -12,17 +12,17 @@ const MAX_LISTED_GAPS = 3;
  * If two agents share an archive, the other one may still be uploading the entries before this agent's first base
  * snapshot. Those entries are not reported as a gap for one upload interval plus this time.
  */
-const OTHER_AGENT_GRACE_MS = 3000;
+const OTHER_AGENT_UPLOAD_GRACE_MS = 3000;
 
 /** Tracks the gaps in one archive folder. A gap is a range of the log that cannot be restored. */
-export class GapTracker {
+export class ArchiveGapTracker {
   /**
    * Whether the folder has been listed since the agent got a usable base snapshot. Only such a listing can reveal a gap
    * between the older objects and that snapshot.
    */
   hasCheckedForGaps = false;
   readonly #parts: AgentParts;
-  #gaps: readonly Gap[] = [];
+  #gaps: readonly ArchiveGap[] = [];
   /** The log index and the time at which this agent began to archive into a new folder. */
   #archivingStart = { index: 0, atMs: -Infinity };
 
@@ -32,11 +32,11 @@ export class GapTracker {
 
   /**
    * The last log index that a concurrent agent may still be uploading. It is 0 once that agent has had time to finish
-   * (see OTHER_AGENT_GRACE_MS).
+   * (see OTHER_AGENT_UPLOAD_GRACE_MS).
    */
-  get otherAgentUploadIndex(): LogIndex {
+  get lastIndexOtherAgentMayUpload(): LogIndex {
     const { clock, uploadIntervalMs } = this.#parts;
-    return clock.nowMs() < this.#archivingStart.atMs + uploadIntervalMs + OTHER_AGENT_GRACE_MS
+    return clock.nowMs() < this.#archivingStart.atMs + uploadIntervalMs + OTHER_AGENT_UPLOAD_GRACE_MS
       ? this.#archivingStart.index
       : 0;
   }
@@ -45,7 +45,7 @@ export class GapTracker {
     this.#archivingStart = { index, atMs: this.#parts.clock.nowMs() };
   }
 
-  recordListing(gaps: readonly Gap[], hasBase: boolean): void {
+  recordGapsFromListing(gaps: readonly ArchiveGap[], hasBase: boolean): void {
     this.#gaps = gaps;
     this.hasCheckedForGaps ||= hasBase;
   }
@@ -66,11 +66,11 @@ export class GapTracker {
  * - This agent may be uploading entries from `neededIndex` on. `neededIndex` is 0 if it is unknown.
  * - Another agent may be uploading entries up to `sharedIndex`.
  */
-export function confirmedGaps(
-  gaps: readonly Gap[],
+export function excludeGapsStillUploading(
+  gaps: readonly ArchiveGap[],
   neededIndex: LogIndex,
   sharedIndex: LogIndex,
-): readonly Gap[] {
+): readonly ArchiveGap[] {
   return gaps.filter(
     ({ missing }) => missing === null || (sharedIndex < missing[0] && missing[0] < (neededIndex || Infinity)),
   );
@@ -81,7 +81,7 @@ export function confirmedGaps(
  * there are none. Older gaps are ignored, because they appear whenever expired objects are only partly deleted: the
  * deletion may be unfinished, or the storage may have refused part of it.
  */
-function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
+function gapsText(all: readonly ArchiveGap[], nowMs: number, keepMs: number): string | null {
   const gaps = all.filter((gap) => nowMs < gapEndTimeMs(gap) + keepMs);
   if (gaps.length === 0) return null;
   const count = gaps.length === 1 ? "a gap" : `${gaps.length} gaps`;
@@ -99,11 +99,11 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
  * Returns the time at which a gap ends. If the clock jumped back during the gap, the gap can seem to end before it
  * starts. The start time is then returned instead.
  */
-function gapEndTimeMs({ after, before }: Gap): number {
+function gapEndTimeMs({ after, before }: ArchiveGap): number {
   return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);
 }
 
-function gapRangeText({ after, before }: Gap): string {
+function gapRangeText({ after, before }: ArchiveGap): string {
   const ends = [
     ...(after === null ? [] : [`after ${archivePositionText(after)}`]),
     ...(before === null ? [] : [`before ${archivePositionText(before)}`]),

@@ -8,7 +8,7 @@ const MAX_HASHING_DUTY_CYCLE = 1 / 200;
 
 export class StateHashSchedule {
   /** Whether a hash must be stored at once, for example because the newest base snapshot has none. */
-  isRequested = false;
+  isHashNeededNow = false;
   /** How many bytes of the log had been uploaded when the last hash was taken. */
   uploadedBytesAtLastHash = 0;
   /** The next periodic hash is stored with the first log upload after this time. */
@@ -16,20 +16,20 @@ export class StateHashSchedule {
 
   /** Returns whether a hash is requested, or the archive has entries that the last hash does not cover. */
   isLastHashOutdated(uploadedBytes: number): boolean {
-    return this.isRequested || uploadedBytes > this.uploadedBytesAtLastHash;
+    return this.isHashNeededNow || uploadedBytes > this.uploadedBytesAtLastHash;
   }
 
   isDue(hasNewUploads: boolean, nowMs: number): boolean {
-    return this.isRequested || (hasNewUploads && nowMs >= this.#nextHashAtMs);
+    return this.isHashNeededNow || (hasNewUploads && nowMs >= this.#nextHashAtMs);
   }
 
-  recordStored(nowMs: number, hashingMs: number, uploadIntervalMs: number): void {
-    this.isRequested = false;
+  recordHashUploaded(nowMs: number, hashingMs: number, uploadIntervalMs: number): void {
+    this.isHashNeededNow = false;
     this.#nextHashAtMs =
       nowMs + Math.max(MIN_HASH_INTERVAL_MS, 10 * uploadIntervalMs, hashingMs / MAX_HASHING_DUTY_CYCLE);
   }
 }
 
-export function hasHashSince({ objects }: ArchivedHistory, firstIndex: LogIndex): boolean {
+export function hasStateHashSince({ objects }: ArchivedHistory, firstIndex: LogIndex): boolean {
   return objects.some(({ kind, index }) => kind === "hash" && index >= firstIndex);
 }

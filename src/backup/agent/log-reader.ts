@@ -5,19 +5,19 @@
  * still silent at 400 ms, member 3 is asked too, and the first answer is queued. A member that is partitioned or behind
  * reports that, and is skipped.
  */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
-import type { LogQueue } from "./log-queue.ts";
-import type { MemberSource, MemberSources } from "./sources.ts";
+import type { LogUploadQueue } from "./log-queue.ts";
+import type { SourceMember, SourceMembers } from "./sources.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
-import { lineageChecksumAfter, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { lineageChecksumAfter, checksumOfSampleAtOrBefore } from "../../engine/kv/state/lineage.ts";
 import type { AppliedLineage } from "../archive/ancestry.ts";
-import { lineageField } from "../archive/layout.ts";
-import { readUpToDateState } from "./continuation.ts";
+import { lineageFieldForObjectName } from "../archive/layout.ts";
+import { readUpToDateLogPosition } from "./continuation.ts";
 
 /** How long a member holds a ReadLog call open while it has no new entry. */
 const LONG_POLL_WAIT_MS = 200;
@@ -26,27 +26,27 @@ const CALL_TIMEOUT_MS = 30_000;
 /** The pause between ReadLog calls, because larger batches cost the member less. */
 const READ_LOG_PAUSE_MS = 50;
 /** How long the reader prefers other members after a member has failed or turned out to be the leader. */
-const AVOID_SOURCE_FOR_MS = 5000;
+const AVOID_LEADER_OR_FAILED_MEMBER_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
 const READ_FAILURE_GRACE_MS = 3000;
 /** How long all members must be silent before another cluster at their addresses counts as a replacement. */
-const REPLACED_AFTER_SILENCE_MS = 500;
+const CLUSTER_REPLACED_AFTER_SILENCE_MS = 500;
 
 export class LogReader {
   /** The member that most recently served the log. */
-  source: MemberSource | null = null;
+  source: SourceMember | null = null;
   isReadingFromLeader = false;
   /** The start time of the last ReadLog call that brought the reader fully up to date. */
   caughtUpAtMs = -Infinity;
   /** The wall-clock time that the member reported when the reader last caught up, or Infinity if it reported none. */
-  caughtUpTimeOfDayMs = Infinity;
+  memberWallClockAtCatchUpMs = Infinity;
   /** When a source last served the log. Initially the reader's start time. */
   lastReadAtMs: number;
   /**
    * The id of the cluster that has replaced the archived one, or null. If the same cluster's log has diverged from the
    * archive, this is that cluster's own id.
    */
-  successor: string | null = null;
+  successorClusterId: string | null = null;
   /**
    * Whether the running checksum of the entries that were read differs from the one that the member reports. If so, the
    * member's log has diverged from those entries, even though the lineage samples match.
@@ -54,29 +54,29 @@ export class LogReader {
   hasChecksumMismatch = false;
   /** The lineage with the highest applied index that any member has reported. */
   lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
-  /** The running checksum of all log entries before `queue.nextIndex`, or 0 if it is unknown. */
+  /** The running checksum of all log entries before `queue.nextIndexToRead`, or 0 if it is unknown. */
   #runningLogChecksum = 0;
   readonly #condition: ConditionVariable;
-  readonly #sources: MemberSources;
-  readonly #queue: LogQueue;
+  readonly #sourceMembers: SourceMembers;
+  readonly #uploadQueue: LogUploadQueue;
   readonly #clusterId: string;
   readonly #failureLog: FailureLog;
-  readonly #sourcesWithPendingRead = new Set<MemberSource>();
-  readonly #avoidedSinceMs = new WeakMap<MemberSource, number>();
+  readonly #sourcesWithPendingRead = new Set<SourceMember>();
+  readonly #avoidedSinceMsByMember = new WeakMap<SourceMember, number>();
   /** The sources that no longer have the next entry. */
-  readonly #sourcesLackingNextEntry = new Set<MemberSource>();
+  readonly #sourcesLackingNextEntry = new Set<SourceMember>();
   #lastError: unknown = null;
 
   constructor(
     condition: ConditionVariable,
-    sources: MemberSources,
-    queue: LogQueue,
+    sources: SourceMembers,
+    queue: LogUploadQueue,
     clusterId: string,
     failures: FailureLog,
   ) {
     this.#condition = condition;
-    this.#sources = sources;
-    this.#queue = queue;
+    this.#sourceMembers = sources;
+    this.#uploadQueue = queue;
     this.#clusterId = clusterId;
     this.#failureLog = failures;
     this.lastReadAtMs = condition.clock.nowMs();
@@ -86,7 +86,7 @@ export class LogReader {
   get isNextEntryCompacted(): boolean {
     if (this.#sourcesLackingNextEntry.size === 0) return false;
     const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + READ_FAILURE_GRACE_MS;
-    return isLate || this.#sources.all.every((source) => this.#sourcesLackingNextEntry.has(source));
+    return isLate || this.#sourceMembers.all.every((source) => this.#sourcesLackingNextEntry.has(source));
   }
 
   /**
@@ -94,7 +94,7 @@ export class LogReader {
    * reachable member.
    */
   continueAt(index: LogIndex, checksum: number): void {
-    this.#queue.continueAt(index);
+    this.#uploadQueue.clearAndRestartAt(index);
     this.#runningLogChecksum = checksum;
     this.#sourcesLackingNextEntry.clear();
   }
@@ -110,9 +110,9 @@ export class LogReader {
   }
 
   /** Resolves to whether an up-to-date member confirms that the cluster still has every entry that this reader has read. */
-  async clusterStillHasLog(): Promise<boolean> {
+  async clusterHasQueuedEntries(): Promise<boolean> {
     const { appliedIndex } = this.lineage;
-    const asked = this.#sources.all.map((source) => readUpToDateState(source, this.#clusterId));
+    const asked = this.#sourceMembers.all.map((source) => readUpToDateLogPosition(source, this.#clusterId));
     const member = await Promise.any(asked).catch(() => null);
     if (member === null || this.hasChecksumMismatch) return false;
     return member.appliedIndex >= appliedIndex && this.#matchesLineage(member);
@@ -123,36 +123,42 @@ export class LogReader {
    * log has diverged from the archive.
    */
   stopReading(successor: string = this.#clusterId): void {
-    this.successor ??= successor;
+    this.successorClusterId ??= successor;
     this.#condition.notifyAll();
   }
 
   #matchesLineage({ appliedIndex, waypoints }: AppliedLineage): boolean {
     const index = Math.min(appliedIndex, this.lineage.appliedIndex);
-    return sampleChecksumAt(waypoints, index) === sampleChecksumAt(this.lineage.waypoints, index);
+    return (
+      checksumOfSampleAtOrBefore(waypoints, index) ===
+      checksumOfSampleAtOrBefore(this.lineage.waypoints, index)
+    );
   }
 
   /** Reads until the backup ends or the cluster is replaced. */
   async run(): Promise<void> {
     const condition = this.#condition;
     let source = this.#nextSource(null);
-    while (!condition.hasEnded() && this.successor === null) {
+    while (!condition.isClosed() && this.successorClusterId === null) {
       const { reply } = await this.#hedgedRead(source);
       const nowMs = condition.clock.nowMs();
       const hasMore =
-        reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#queue.nextIndex;
+        reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#uploadQueue.nextIndexToRead;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
       if (isGood) this.#failureLog.recordSuccess();
       else if (nowMs > this.lastReadAtMs + READ_FAILURE_GRACE_MS && this.#sourcesLackingNextEntry.size === 0)
-        this.#failureLog.recordFailure(
+        this.#failureLog.recordAndGetBackoffMs(
           this.#lastError ?? new RaftKvError("unavailable", "no member answers"),
         );
-      if (!isGood || reply.isLeader) this.#avoidedSinceMs.set(source, nowMs);
+      if (!isGood || reply.isLeader) this.#avoidedSinceMsByMember.set(source, nowMs);
       if (!isGood) source = this.#nextSource(source);
-      else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#preferredSource(source);
+      else if (reply.isLeader || !this.#sourceMembers.all.includes(source))
+        source = this.#preferredSource(source);
       condition.notifyAll();
       if (!hasMore)
-        await condition.pause(isGood && this.#queue.nextIndex === 0 ? LONG_POLL_WAIT_MS : READ_LOG_PAUSE_MS);
+        await condition.pause(
+          isGood && this.#uploadQueue.nextIndexToRead === 0 ? LONG_POLL_WAIT_MS : READ_LOG_PAUSE_MS,
+        );
     }
   }
 
@@ -160,7 +166,7 @@ export class LogReader {
    * Reads from `source`. Resolves with a null reply after `HEDGE_AFTER_MS`, so that the caller can try another member.
    * Entries that arrive later are still queued.
    */
-  async #hedgedRead(source: MemberSource): Promise<{ readonly reply: LogReply | null }> {
+  async #hedgedRead(source: SourceMember): Promise<{ readonly reply: LogReply | null }> {
     const outcome: { reply: LogReply | null } = { reply: null };
     if (this.#sourcesWithPendingRead.has(source)) return outcome;
     this.#sourcesWithPendingRead.add(source);
@@ -175,9 +181,9 @@ export class LogReader {
   }
 
   /** Makes one ReadLog call and queues its entries. Resolves to null if the member cannot serve the log. */
-  async #read(source: MemberSource): Promise<LogReply | null> {
-    const queue = this.#queue;
-    const from = queue.hasCapacity ? queue.nextIndex : 0;
+  async #read(source: SourceMember): Promise<LogReply | null> {
+    const queue = this.#uploadQueue;
+    const from = queue.hasCapacity ? queue.nextIndexToRead : 0;
     const knownIndex = this.lineage.appliedIndex;
     const askedMs = this.#condition.clock.nowMs();
     const request = { clusterId: this.#clusterId, from, waitMs: LONG_POLL_WAIT_MS };
@@ -185,24 +191,24 @@ export class LogReader {
       const reply = await source.call("ReadLog", request, CALL_TIMEOUT_MS);
       if (reply.clusterId !== this.#clusterId) {
         if (
-          source.isConfigured &&
+          source.isAtConfiguredAddress &&
           reply.isCurrent &&
-          askedMs > this.lastReadAtMs + REPLACED_AFTER_SILENCE_MS &&
+          askedMs > this.lastReadAtMs + CLUSTER_REPLACED_AFTER_SILENCE_MS &&
           this.#haveOtherSourcesFailed(source)
         )
-          this.successor = reply.clusterId;
+          this.successorClusterId = reply.clusterId;
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
       // If an up-to-date member has applied fewer entries than were seen before, the cluster was rolled back.
       if (reply.isCurrent && reply.appliedIndex < knownIndex) this.stopReading();
       if (
         !this.#matchesLineage(reply) &&
-        !this.#matchesLineage(await readUpToDateState(source, this.#clusterId))
+        !this.#matchesLineage(await readUpToDateLogPosition(source, this.#clusterId))
       )
         this.stopReading();
       this.advanceLineage(reply);
       if (reply.isGone) {
-        if (from === queue.nextIndex) this.#sourcesLackingNextEntry.add(source);
+        if (from === queue.nextIndexToRead) this.#sourcesLackingNextEntry.add(source);
         this.source ??= source;
         return null;
       }
@@ -215,15 +221,15 @@ export class LogReader {
     }
   }
 
-  #enqueueReply(source: MemberSource, reply: LogReply, from: LogIndex, askedMs: number): void {
-    const queue = this.#queue;
+  #enqueueReply(source: SourceMember, reply: LogReply, from: LogIndex, askedMs: number): void {
+    const queue = this.#uploadQueue;
     const entries = entriesFromWire(from, reply.entries);
     if (entries.length === 0 && !reply.isCurrent)
       throw new RaftKvError("unavailable", "the cluster has no leader");
     this.source = source;
     this.isReadingFromLeader = reply.isLeader;
     this.lastReadAtMs = this.#condition.clock.nowMs();
-    if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
+    if (from === 0 || from !== queue.nextIndexToRead || this.successorClusterId !== null) return;
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
     const checksum =
       this.#runningLogChecksum === 0
@@ -234,30 +240,39 @@ export class LogReader {
     this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.hasChecksumMismatch) return this.stopReading();
     this.#runningLogChecksum = checksum;
-    const trace = lineageField(keys, checksum, sampleChecksumAt(waypoints, from + entries.length - 1));
+    const trace = lineageFieldForObjectName(
+      keys,
+      checksum,
+      checksumOfSampleAtOrBefore(waypoints, from + entries.length - 1),
+    );
     this.#sourcesLackingNextEntry.clear();
     if (reply.isCurrent && from + entries.length > reply.appliedIndex) {
       this.caughtUpAtMs = askedMs;
-      this.caughtUpTimeOfDayMs = reply.timeOfDayMs ?? Infinity;
+      this.memberWallClockAtCatchUpMs = reply.timeOfDayMs ?? Infinity;
     }
-    if (entries.length > 0) queue.add({ entries, endRevision: revision, endTimeMs: timeMs, ...trace });
+    if (entries.length > 0)
+      queue.add({ entries, revisionAfterLastEntry: revision, timeAfterLastEntryMs: timeMs, ...trace });
   }
 
-  #haveOtherSourcesFailed(source: MemberSource): boolean {
-    return this.#sources.all.every(
-      (other) => other === source || (this.#avoidedSinceMs.get(other) ?? -Infinity) > this.lastReadAtMs,
+  #haveOtherSourcesFailed(source: SourceMember): boolean {
+    return this.#sourceMembers.all.every(
+      (other) =>
+        other === source || (this.#avoidedSinceMsByMember.get(other) ?? -Infinity) > this.lastReadAtMs,
     );
   }
 
-  #nextSource(source: MemberSource | null): MemberSource {
-    const { all } = this.#sources;
-    return defined(all[(all.findIndex((each) => each === source) + 1) % all.length], "there is a source");
+  #nextSource(source: SourceMember | null): SourceMember {
+    const { all } = this.#sourceMembers;
+    return requireDefined(
+      all[(all.findIndex((each) => each === source) + 1) % all.length],
+      "there is a source",
+    );
   }
 
-  #preferredSource(source: MemberSource): MemberSource {
-    const { all } = this.#sources;
-    const sinceMs = this.#condition.clock.nowMs() - AVOID_SOURCE_FOR_MS;
-    const better = all.find((other) => (this.#avoidedSinceMs.get(other) ?? -Infinity) < sinceMs);
+  #preferredSource(source: SourceMember): SourceMember {
+    const { all } = this.#sourceMembers;
+    const sinceMs = this.#condition.clock.nowMs() - AVOID_LEADER_OR_FAILED_MEMBER_MS;
+    const better = all.find((other) => (this.#avoidedSinceMsByMember.get(other) ?? -Infinity) < sinceMs);
     return better ?? (all.includes(source) ? source : this.#nextSource(null));
   }
 }

@@ -3,7 +3,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ArchiveMaintenance } from "../maintenance/archive-maintenance.ts";
-import type { LogQueue } from "./log-queue.ts";
+import type { LogUploadQueue } from "./log-queue.ts";
 import { FailureLog } from "./failure-log.ts";
 import type { ConditionVariable } from "./condition.ts";
 import { checkObjectAncestry } from "../archive/ancestry.ts";
@@ -25,7 +25,7 @@ export async function runArchiveMaintenance(
   { store, retentionMs, log, wallMs }: ArchiveMaintenanceParts,
   { clusterId, branch }: HistoryName,
   condition: ConditionVariable,
-  { queue, reader }: { readonly queue: LogQueue; readonly reader: Pick<LogReader, "lineage"> },
+  { queue, reader }: { readonly queue: LogUploadQueue; readonly reader: Pick<LogReader, "lineage"> },
   onFault: () => void,
 ): Promise<void> {
   const maintenance = new ArchiveMaintenance({
@@ -42,11 +42,11 @@ export async function runArchiveMaintenance(
     const { uploadedBytes } = queue;
     // Merge only after a new write, so that an idle cluster causes no merge uploads.
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
-    if (condition.hasEnded()) return;
+    if (condition.isClosed()) return;
     const { faultyObjectCount } = maintenance;
     await maintenance.runRound(clusterId, merges, branch).then(
       () => failures.recordSuccess(),
-      (error: unknown) => failures.recordFailure(error),
+      (error: unknown) => failures.recordAndGetBackoffMs(error),
     );
     if (maintenance.faultyObjectCount > faultyObjectCount) onFault();
   }

@@ -5,11 +5,11 @@
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeMarker } from "../archive/archive-objects.ts";
 import type { ArchivedHistory } from "../archive/catalogue.ts";
-import { markerFormat, type HistoryName } from "../archive/layout.ts";
+import { formatVersionFieldForMarker, type HistoryName } from "../archive/layout.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import type { ConditionVariable } from "./condition.ts";
 import { FailureLog } from "./failure-log.ts";
-import type { LogQueue } from "./log-queue.ts";
+import type { LogUploadQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
 
 /**
@@ -22,19 +22,19 @@ const THROTTLED_MARKER_INTERVAL_MS = 3_600_000;
 export class IdleMarkerWriter {
   readonly #parts: AgentParts;
   readonly #condition: ConditionVariable;
-  readonly #queue: LogQueue;
-  readonly #reader: LogReader;
+  readonly #uploadQueue: LogUploadQueue;
+  readonly #logReader: LogReader;
   readonly #failureLog: FailureLog;
   #isWritingMarker = false;
   #isStopping = false;
   #wasThrottled = false;
   #lastMarkerAtMs = -Infinity;
 
-  constructor(parts: AgentParts, condition: ConditionVariable, queue: LogQueue, reader: LogReader) {
+  constructor(parts: AgentParts, condition: ConditionVariable, queue: LogUploadQueue, reader: LogReader) {
     this.#parts = parts;
     this.#condition = condition;
-    this.#queue = queue;
-    this.#reader = reader;
+    this.#uploadQueue = queue;
+    this.#logReader = reader;
     this.#failureLog = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
   }
 
@@ -60,7 +60,7 @@ export class IdleMarkerWriter {
     this.#isWritingMarker = true;
     try {
       const isRead = await this.#condition.until(
-        () => this.#reader.caughtUpAtMs > startMs,
+        () => this.#logReader.caughtUpAtMs > startMs,
         listingIntervalMs,
       );
       const timeMs = this.#confirmedIdleUntilMs(agentMs);
@@ -69,7 +69,7 @@ export class IdleMarkerWriter {
       this.#lastMarkerAtMs = startMs;
       this.#failureLog.recordSuccess();
     } catch (error) {
-      this.#failureLog.recordFailure(error);
+      this.#failureLog.recordAndGetBackoffMs(error);
     } finally {
       this.#isWritingMarker = false;
     }
@@ -79,31 +79,32 @@ export class IdleMarkerWriter {
    * Uploads all queued entries, and then a final idle marker. The log reader must have caught up with the cluster after
    * the wall-clock time `agentMs`. Rejects if the marker cannot be stored.
    */
-  async writeAtStop(history: HistoryName, agentMs: number): Promise<void> {
+  async flushLogAndWriteFinalMarker(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
-    const index = this.#queue.nextIndex - 1;
+    const index = this.#uploadQueue.nextIndexToRead - 1;
     const timeMs = this.#confirmedIdleUntilMs(agentMs);
-    this.#queue.flushThrough(index);
-    if (await this.#condition.until(() => this.#queue.nextUploadIndex > index))
+    this.#uploadQueue.requestUploadThrough(index);
+    if (await this.#condition.until(() => this.#uploadQueue.nextUploadIndex > index))
       await this.#writeIdleMarker(history, index, timeMs);
   }
 
   /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead cannot overstate the idle period. */
   #confirmedIdleUntilMs(agentMs: number): number {
-    return Math.floor(Math.min(agentMs, this.#reader.caughtUpTimeOfDayMs));
+    return Math.floor(Math.min(agentMs, this.#logReader.memberWallClockAtCatchUpMs));
   }
 
   #hasNoWriteAfter(index: LogIndex): boolean {
-    if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
-    const { nextUploadIndex, uploadedIndex, nextIndex } = this.#queue;
-    const isWriteQueued = uploadedIndex < nextIndex - 1;
+    if (this.#isStopping || this.#condition.isClosed() || this.#logReader.successorClusterId !== null)
+      return false;
+    const { nextUploadIndex, writesUploadedThroughIndex, nextIndexToRead } = this.#uploadQueue;
+    const isWriteQueued = writesUploadedThroughIndex < nextIndexToRead - 1;
     // `index` is the archive's last entry. Accept it even if it is still in this agent's queue, which happens when
     // another agent has uploaded it first.
-    return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndex;
+    return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndexToRead;
   }
 
   #writeIdleMarker(history: HistoryName, index: LogIndex, timeMs: number): Promise<void> {
-    const format = markerFormat(this.#reader.lineage.waypoints.length > 0);
+    const format = formatVersionFieldForMarker(this.#logReader.lineage.waypoints.length > 0);
     return writeMarker(this.#parts.store, { ...history, ...format, kind: "quiet", index, timeMs });
   }
 }

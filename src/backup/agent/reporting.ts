@@ -6,12 +6,12 @@ import { RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
 import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
 import type { ConditionVariable } from "./condition.ts";
 import type { FailureLog } from "./failure-log.ts";
-import type { MemberSource } from "./sources.ts";
+import type { SourceMember } from "./sources.ts";
 
 const REPORT_EVERY_MS = 250;
 const REPORT_TIMEOUT_MS = 1000;
 
-export async function keepReporting(
+export async function keepReportingProgress(
   report: () => Promise<void>,
   isOver: () => boolean,
   condition: ConditionVariable,
@@ -20,7 +20,9 @@ export async function keepReporting(
   while (!isOver()) {
     // Connection errors are ignored here, because the log reader already logs them.
     await report().catch((error: unknown) =>
-      error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.recordFailure(error),
+      error instanceof RaftKvError && error.code !== "invalidArgument"
+        ? null
+        : failures.recordAndGetBackoffMs(error),
     );
     await condition.pause(REPORT_EVERY_MS);
   }
@@ -32,10 +34,10 @@ export async function keepReporting(
  */
 export async function sendReport(
   report: ArchiveReport & { readonly clusterId: string },
-  source: MemberSource,
-  further: readonly MemberSource[],
+  source: SourceMember,
+  further: readonly SourceMember[],
 ): Promise<void> {
-  const send = (to: MemberSource): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
+  const send = (to: SourceMember): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
   for (const other of further) if (other !== source) send(other).catch(nullIfRaftKvError);
   await send(source);
 }

@@ -14,7 +14,7 @@ const MAX_RETRY_DELAY_MS = 60_000;
  * A test restore is reported as overdue once the test interval, the cooldown and this extra time have all passed since
  * the last successful test began.
  */
-const TEST_OVERDUE_AFTER_MS = 1_800_000;
+const TEST_RESTORE_GRACE_MS = 1_800_000;
 
 export interface TestRestoreParts {
   /** Runs a test restore from a base snapshot. Resolves to the damage found, or null. */
@@ -30,7 +30,7 @@ interface ArchiveUnderTest {
    * agent ends.
    */
   waitForTestableBase(): Promise<string | null>;
-  replaceBase(): void;
+  requestNewBase(): void;
 }
 
 export class RestoreTester {
@@ -41,12 +41,12 @@ export class RestoreTester {
   readonly #parts: TestRestoreParts;
   readonly #condition: ConditionVariable;
   /** Why the last test restore could not run. */
-  #runError: string | null = null;
+  #whyLastTestCouldNotRun: string | null = null;
   #isTestRequested = false;
   /** When an object was last seen to be altered or unreadable. */
-  #invalidatedAtMs = -Infinity;
+  #damageSuspectedAtMs = -Infinity;
   #consecutiveFailures = 0;
-  #cooldownMs = 0;
+  #cooldownAfterTestMs = 0;
 
   constructor(parts: TestRestoreParts, condition: ConditionVariable) {
     this.#parts = parts;
@@ -54,7 +54,7 @@ export class RestoreTester {
   }
 
   get hasResult(): boolean {
-    return (this.lastPassedAtMs ?? this.damage ?? this.#runError) !== null;
+    return (this.lastPassedAtMs ?? this.damage ?? this.#whyLastTestCouldNotRun) !== null;
   }
 
   /**
@@ -63,23 +63,26 @@ export class RestoreTester {
    */
   get archiveFault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
-    if (this.#runError !== null) return `could not be proven: ${this.#runError}`;
+    if (this.#whyLastTestCouldNotRun !== null) return `could not be proven: ${this.#whyLastTestCouldNotRun}`;
     if (this.needsRetest)
       return "has objects that were lost or altered, or do not open, and is not proven again yet";
     if (this.lastPassedAtMs === null) return "is not proven yet";
     return this.#condition.clock.nowMs() >
-      this.lastPassedAtMs + this.#parts.testRestoreIntervalMs + this.#cooldownMs + TEST_OVERDUE_AFTER_MS
+      this.lastPassedAtMs +
+        this.#parts.testRestoreIntervalMs +
+        this.#cooldownAfterTestMs +
+        TEST_RESTORE_GRACE_MS
       ? "is overdue for a proof"
       : null;
   }
 
   get needsRetest(): boolean {
-    return this.#invalidatedAtMs > (this.lastPassedAtMs ?? -Infinity);
+    return this.#damageSuspectedAtMs > (this.lastPassedAtMs ?? -Infinity);
   }
 
   /** Invalidates the last test restore, and requests another at once. */
   invalidateLastTest(): void {
-    this.#invalidatedAtMs = this.#condition.clock.nowMs();
+    this.#damageSuspectedAtMs = this.#condition.clock.nowMs();
     this.requestTest();
   }
 
@@ -103,11 +106,11 @@ export class RestoreTester {
       // Store a new base snapshot only after 1, 2, 4, … failures. A new base does not always help, for example if the
       // agent lacks permission to read the archive.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#consecutiveFailures)))
-        subject.replaceBase();
+        subject.requestNewBase();
       condition.notifyAll();
       const { testRestoreIntervalMs } = this.#parts;
-      this.#cooldownMs = COOLDOWN_TO_RUNTIME_RATIO * (condition.clock.nowMs() - startMs);
-      const restMs = Math.min(testRestoreIntervalMs, this.#cooldownMs);
+      this.#cooldownAfterTestMs = COOLDOWN_TO_RUNTIME_RATIO * (condition.clock.nowMs() - startMs);
+      const restMs = Math.min(testRestoreIntervalMs, this.#cooldownAfterTestMs);
       if (this.#consecutiveFailures === 0) await condition.until(() => this.needsRetest, restMs);
       const retryMs = Math.max(
         restMs,
@@ -126,13 +129,13 @@ export class RestoreTester {
     try {
       const damage = await runTestRestore(base);
       if (this.damage === null && damage !== null) this.#consecutiveFailures = 0;
-      [this.damage, this.#runError] = [damage, null];
+      [this.damage, this.#whyLastTestCouldNotRun] = [damage, null];
       if (damage === null) this.lastPassedAtMs = startMs;
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
-      this.#runError = error.message;
+      this.#whyLastTestCouldNotRun = error.message;
     }
-    if (this.#condition.hasEnded()) return;
+    if (this.#condition.isClosed()) return;
     if (this.archiveFault === null) log.info("the archive is proven", { base });
     else if (this.archiveFault !== before)
       log.error("the proof has failed", { why: `the archive ${this.archiveFault}` });

@@ -1,16 +1,16 @@
 /** Finds the members that a backup agent can read from: at the configured addresses, behind a frontend, or in a member list. */
 import { askAll } from "../../base/ask-all.ts";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { nullIfRaftKvError, RaftKvError, raftKvErrorOrRethrow } from "../../base/errors.ts";
-import { callWithLoginRetry, DirectTransport } from "../../client-core/direct.ts";
+import { callWithLoginRetry, SingleAttemptTransport } from "../../client-core/direct.ts";
 import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
 import { isUnimplemented } from "../../client-core/classify.ts";
-import { reportedVersion, MIN_VERSION_FOR_STAMPS } from "../../engine/kv/cluster-version.ts";
+import { clusterVersionOrDefault, MIN_VERSION_FOR_STAMPS } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { GrpcCallOptions } from "../../net/grpc/client/client-call.ts";
-import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpc } from "../../net/rpc-client.ts";
+import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpcDescriptor } from "../../net/rpc-client.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
@@ -23,14 +23,14 @@ const DISCOVERY_TIMEOUT_MS = 2000;
 const IDLE_CONNECTION_TIMEOUT_MS = 3000;
 
 /** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of unused buffers accumulate. */
-const GC_AFTER_BYTES = 16 * 1024 * 1024;
+const FORCE_GC_AFTER_RECEIVED_BYTES = 16 * 1024 * 1024;
 
 const NO_ADDRESSES: ReadonlySet<string> = new Set();
 
 /** A route to one member, direct or through a frontend. */
-export interface MemberSource {
+export interface SourceMember {
   /** Whether the address was configured, not discovered. Only a configured address may switch the agent to another cluster. */
-  readonly isConfigured: boolean;
+  readonly isAtConfiguredAddress: boolean;
   /** Calls a method of the member's Backup service. Rejects with RaftKvError. */
   call<M extends keyof ServiceRpcs["Backup"]>(
     method: M,
@@ -39,11 +39,11 @@ export interface MemberSource {
   ): Promise<ResponseOf<"Backup", M>>;
 }
 
-export interface MemberSources {
+export interface SourceMembers {
   /** The known sources, never empty. As long as a source stays in this list, it is represented by the same object. */
-  readonly all: readonly MemberSource[];
+  readonly all: readonly SourceMember[];
   /** Looks for members that were added or removed. */
-  refresh(): Promise<void>;
+  discoverMembers(): Promise<void>;
 }
 
 /** What the server at a configured address last reported about itself. */
@@ -61,8 +61,8 @@ export interface AgentLoginOptions {
   readonly loginTimeoutMs: number;
 }
 
-export class RemoteSources implements MemberSources {
-  all: readonly MemberSource[] = [];
+export class RemoteSourceMembers implements SourceMembers {
+  all: readonly SourceMember[] = [];
   readonly #dialer: Dialer;
   readonly #loginOptions: AgentLoginOptions | null;
   readonly #configuredEndpoints: Map<string, EndpointInfo>;
@@ -70,7 +70,7 @@ export class RemoteSources implements MemberSources {
   readonly #addressesByCluster = new Map<string, ReadonlySet<string>>();
   /** The cluster whose log the agent reads. */
   #followedClusterId = "";
-  readonly #transports = new Map<string, DirectTransport>();
+  readonly #transports = new Map<string, SingleAttemptTransport>();
   /**
    * The agent logs in separately at each address. A member that is partitioned or belongs to another cluster then
    * cannot invalidate the token that is used for other members.
@@ -78,7 +78,7 @@ export class RemoteSources implements MemberSources {
   readonly #logins = new Map<string, Login>();
   /** Bytes received since the last forced garbage collection. */
   #bytesReceivedSinceGc = 0;
-  #sources = new Map<string, MemberSource>();
+  #sources = new Map<string, SourceMember>();
 
   /** If `user` is null, the agent does not log in, and calls use the credentials of `dialer`. */
   constructor(addresses: readonly string[], dialer: Dialer, user: AgentLoginOptions | null) {
@@ -87,10 +87,10 @@ export class RemoteSources implements MemberSources {
     this.#configuredEndpoints = new Map(
       addresses.map((address) => [address, { memberIds: [], clusterId: null }]),
     );
-    this.#rebuildSources();
+    this.#updateMemberList();
   }
 
-  async refresh(): Promise<void> {
+  async discoverMembers(): Promise<void> {
     const before = new Map(this.#addressesByCluster);
     const confirmed = new Map<string, ReadonlySet<string>>();
     const search = async (address: string): Promise<void> => {
@@ -112,7 +112,7 @@ export class RemoteSources implements MemberSources {
       if (wanted.has(clusterId)) this.#addressesByCluster.set(clusterId, known.difference(removed));
       else this.#addressesByCluster.delete(clusterId);
     }
-    this.#rebuildSources();
+    this.#updateMemberList();
   }
 
   close(): void {
@@ -122,7 +122,7 @@ export class RemoteSources implements MemberSources {
   async #probeForFrontend(address: string): Promise<boolean> {
     const { memberId, members, clusterId } = await this.#callOnNewConnection(
       address,
-      nativeRpc("FrontEnd", "Status"),
+      nativeRpcDescriptor("FrontEnd", "Status"),
     );
     // The Status call used a new connection, and so a fresh DNS lookup. If it reached a different cluster than before,
     // the cached connection to this address is stale, so close it.
@@ -130,7 +130,7 @@ export class RemoteSources implements MemberSources {
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
     this.#configuredEndpoints.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
-    this.#rebuildSources();
+    this.#updateMemberList();
     return true;
   }
 
@@ -147,7 +147,7 @@ export class RemoteSources implements MemberSources {
     const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
     const named = new Set([address, ...others]);
     this.#addressesByCluster.set(clusterId, known.union(named));
-    if (!named.isSubsetOf(known)) this.#rebuildSources();
+    if (!named.isSubsetOf(known)) this.#updateMemberList();
     return named;
   }
 
@@ -160,21 +160,22 @@ export class RemoteSources implements MemberSources {
 
   /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
   async #missingServiceError(address: string): Promise<RaftKvError> {
-    const status = await this.#callOnNewConnection(address, nativeRpc("KeyValueStore", "Status")).catch(
-      nullIfRaftKvError,
-    );
+    const status = await this.#callOnNewConnection(
+      address,
+      nativeRpcDescriptor("KeyValueStore", "Status"),
+    ).catch(nullIfRaftKvError);
     const tooOld = "runs a release that is too old for a continuous backup";
-    return status !== null && reportedVersion(status.supportedVersion) < MIN_VERSION_FOR_STAMPS
+    return status !== null && clusterVersionOrDefault(status.supportedVersion) < MIN_VERSION_FOR_STAMPS
       ? new RaftKvError("failedPrecondition", `${address} ${tooOld}: upgrade the cluster`)
       : new RaftKvError("unavailable", `${address} is still starting, or ${tooOld}`);
   }
 
-  #rebuildSources(): void {
-    const sources = new Map<string, MemberSource>();
+  #updateMemberList(): void {
+    const sources = new Map<string, SourceMember>();
     const add = (address: string, to: MemberId | null): void => {
       const name = `${address} ${to}`;
-      const source: MemberSource = this.#sources.get(name) ?? {
-        isConfigured: this.#configuredEndpoints.has(address),
+      const source: SourceMember = this.#sources.get(name) ?? {
+        isAtConfiguredAddress: this.#configuredEndpoints.has(address),
         call: async (method, request, timeoutMs) => {
           if (method === "ReadLog")
             this.#followedClusterId = (request as Partial<BackupTarget>).clusterId || this.#followedClusterId;
@@ -218,13 +219,13 @@ export class RemoteSources implements MemberSources {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (this.#bytesReceivedSinceGc > GC_AFTER_BYTES) {
+    if (this.#bytesReceivedSinceGc > FORCE_GC_AFTER_RECEIVED_BYTES) {
       this.#bytesReceivedSinceGc = 0;
       Bun.gc(true);
     }
     const send = (): Promise<ResponseOf<"Backup", M>> =>
       this.#transportTo(address).send(
-        nativeRpc("Backup", method),
+        nativeRpcDescriptor("Backup", method),
         request,
         this.#buildCallOptions(address, timeoutMs),
       );
@@ -238,7 +239,7 @@ export class RemoteSources implements MemberSources {
   }
 
   async #authenticate(address: string, account: Account): ReturnType<Authenticate> {
-    const { loginTimeoutMs } = defined(this.#loginOptions, "only a user logs in");
+    const { loginTimeoutMs } = requireDefined(this.#loginOptions, "only a user logs in");
     const options = { timeoutMs: loginTimeoutMs, metadata: this.#dialer.credentials(address) };
     const answer = await this.#transportTo(address)
       .send(RPCS.authenticate, account, options)
@@ -271,13 +272,13 @@ export class RemoteSources implements MemberSources {
     return login;
   }
 
-  #transportTo(address: string): DirectTransport {
+  #transportTo(address: string): SingleAttemptTransport {
     const transport = this.#transports.get(address) ?? this.#newTransport(address);
     this.#transports.set(address, transport);
     return transport;
   }
 
-  #newTransport(address: string): DirectTransport {
+  #newTransport(address: string): SingleAttemptTransport {
     // Pass the credentials as a function, so that they are computed again for each new connection. A restarted server
     // would reject an old proof of the cluster secret, because the proof was made before the server began to listen.
     const metadata = this.#loginOptions === null ? this.#dialer.credentials : NO_CREDENTIALS;
@@ -286,7 +287,7 @@ export class RemoteSources implements MemberSources {
       silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata,
     });
-    return new DirectTransport(client, {
+    return new SingleAttemptTransport(client, {
       toCallerError: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
       onBytesReceived: (bytes) => (this.#bytesReceivedSinceGc += bytes),
     });

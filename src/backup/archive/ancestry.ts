@@ -3,8 +3,8 @@
  * in RULES.md).
  */
 import {
-  SEVERED_LINEAGE_CHECKSUM,
-  sampleChecksumAt,
+  NEVER_MATCHING_LINEAGE_CHECKSUM,
+  checksumOfSampleAtOrBefore,
   type LineageSample,
 } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -25,8 +25,8 @@ export function checkObjectAncestry(
   { appliedIndex, waypoints }: AppliedLineage,
 ): "own" | "foreign" | "unknown" {
   if (object.index > appliedIndex) return "foreign";
-  const waypoint = sampleChecksumAt(waypoints, object.index);
-  if (waypoint === SEVERED_LINEAGE_CHECKSUM) return "foreign";
+  const waypoint = checksumOfSampleAtOrBefore(waypoints, object.index);
+  if (waypoint === NEVER_MATCHING_LINEAGE_CHECKSUM) return "foreign";
   if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
@@ -59,7 +59,7 @@ export function lastCommonIndex(
     (each) => each.kind !== "hash" && checkObjectAncestry(each, { appliedIndex, waypoints }) === "foreign",
   );
   return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
-    if (sampleChecksumAt(waypoints, each.index) === SEVERED_LINEAGE_CHECKSUM) return shared;
+    if (checksumOfSampleAtOrBefore(waypoints, each.index) === NEVER_MATCHING_LINEAGE_CHECKSUM) return shared;
     const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);
@@ -69,7 +69,7 @@ export function lastCommonIndex(
  * Finds the newest archive folder that has this cluster id or shares log entries with `lineage`. Returns that folder's
  * last restorable range.
  */
-export function latestRelatedSpan(
+export function lastSpanOfSameClusterOrLineage(
   histories: readonly ArchivedHistory[],
   clusterId: string,
   lineage: AppliedLineage,

@@ -3,12 +3,21 @@
  * that a query needs, and caches it. A base snapshot contains all uncompacted revisions, so some revisions older than
  * the snapshot are readable too.
  */
-import { changesPage } from "../../engine/kv/history/changes-page.ts";
-import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
+import { readChangesPage } from "../../engine/kv/history/changes-page.ts";
+import type {
+  ChangesQuery,
+  RevisionTimeLookupResult,
+  RevisionTimeQuery,
+} from "../../engine/kv/history/history-types.ts";
 import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { runAllSteps } from "../../engine/kv/steps.ts";
-import type { ChangeBatch, KeysQuery, HistorySource, StoredKey } from "../undo/history-source.ts";
+import type {
+  ChangeBatch,
+  KeysQuery,
+  RevisionHistorySource,
+  StoredKeyValue,
+} from "../undo/history-source.ts";
 import {
   withoutDamagedObjects,
   replayTo,
@@ -21,24 +30,24 @@ import {
   spanCoversRestorePoint,
   lastSpanStartingBefore,
   earliestRestorableTimeMs,
-  type ArchivePoint,
+  type RestoreTargetPoint,
 } from "./choice.ts";
 import { missingObjectsText, archivePositionText } from "./coverage-text.ts";
-import type { DamagedObjects } from "./log-reading.ts";
+import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
 import { verifyLegacyLog } from "./confirmation.ts";
 
 const MAX_KEYS_PER_PAGE = 4096;
 const MAX_BYTES_PER_PAGE = 1024 * 1024;
 
-type RevisionOrTimePoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
+type RevisionOrTimePoint = Exclude<RestoreTargetPoint, { readonly kind: "entry" }>;
 
 /** Reads past revisions from an archive. Calls must not run concurrently, but may run between the pages of an iteration. */
-export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
+export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposable {
   readonly kind = "archive";
   readonly #readContext: ArchiveReadContext;
   readonly #archivedHistory: ArchivedHistory;
-  readonly #damagedObjects: DamagedObjects = new Map();
+  readonly #damagedObjects: DamageByObjectName = new Map();
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
   #currentReplay: ArchiveReplay | null = null;
@@ -57,7 +66,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     this.#warn = warn;
   }
 
-  async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
+  async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult> {
     const nowMs = (this.#readContext.wallMs ?? Date.now)();
     if ("revision" in query ? query.revision > (await this.#newestRevision()) : query.timeMs > nowMs) {
       const { revision, timeMs } = this.#archivedHistory.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
@@ -78,14 +87,14 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     if (found?.kind === "ambiguous")
       return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
     if (found?.kind === "before") {
-      const oldest = await this.#openNearestReplay({ kind: "revision", revision: 1 });
-      return runAllSteps(resolveRevisionTime(oldest.uncompactedStore(), query, nowMs));
+      const oldest = await this.#replayToPointOrNextBase({ kind: "revision", revision: 1 });
+      return runAllSteps(resolveRevisionTime(oldest.undoCompactionsAndGetStore(), query, nowMs));
     }
-    const replay = await (found === null ? this.#openNearestReplay(point) : this.#restore(found));
+    const replay = await (found === null ? this.#replayToPointOrNextBase(point) : this.#restore(found));
     if (point.kind === "revision") replay.throwIfRevisionSkipped(point.revision);
     const moment = runAllSteps(
       resolveRevisionTime(
-        replay.uncompactedStore(),
+        replay.undoCompactionsAndGetStore(),
         found === null ? query : { revision: replay.appliedPosition.revision },
         nowMs,
       ),
@@ -112,13 +121,13 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     limit = Infinity,
     keysOnly,
     onRevision,
-  }: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
+  }: KeysQuery): AsyncGenerator<readonly StoredKeyValue[]> {
     const revision = asked ?? (await this.#newestRevision());
     if (asked === null) onRevision?.(revision);
-    const replay = await this.#replayAt(revision);
+    const replay = await this.#openReplayWithRevision(revision);
     await using _ = this.#keepOpen(replay);
-    let [page, bytes, left] = [[] as StoredKey[], 0, limit];
-    for (const version of replay.uncompactedStore().versionsAt(range, revision)) {
+    let [page, bytes, left] = [[] as StoredKeyValue[], 0, limit];
+    for (const version of replay.undoCompactionsAndGetStore().versionsAt(range, revision)) {
       if (version === null) continue;
       if (left-- === 0) break;
       const { key, lease, modRevision } = version;
@@ -146,14 +155,20 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
         first = readable;
         continue;
       }
-      const replay = first === 0 ? await this.#openNearestReplay(point) : await this.#replayAt(from);
+      const replay =
+        first === 0 ? await this.#replayToPointOrNextBase(point) : await this.#openReplayWithRevision(from);
       await using _ = this.#keepOpen(replay);
       const lastRevision = await this.#extendReplay(replay, from, last);
       if (lastRevision < replay.baseCompactedRevision) return;
       let cursor = "";
       do {
         const page = runAllSteps(
-          changesPage(replay.uncompactedStore(), { ...query, firstRevision: first, lastRevision, cursor }),
+          readChangesPage(replay.undoCompactionsAndGetStore(), {
+            ...query,
+            firstRevision: first,
+            lastRevision,
+            cursor,
+          }),
         );
         yield page;
         ({ cursor } = page);
@@ -163,7 +178,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   async grantedTtlSeconds(lease: LeaseId, revision: Revision): Promise<number | null> {
-    const replay = await this.#openNearestReplay(
+    const replay = await this.#replayToPointOrNextBase(
       { kind: "revision", revision: revision || (await this.#newestRevision()) },
       true,
     );
@@ -209,13 +224,13 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     const point = { kind: "revision", revision } as const;
     if (this.#findRestorableSpan(point) !== null || this.#damagedObjects.size > 0) return revision;
     if (this.#intactHistory().spans.every(({ first }) => first.revision < revision)) return Infinity;
-    return Math.max(revision, (await this.#openNearestReplay(point)).baseCompactedRevision);
+    return Math.max(revision, (await this.#replayToPointOrNextBase(point)).baseCompactedRevision);
   }
 
   /** Resolves to a state, restored from the archive, in which `revision` can be read. */
-  async #replayAt(revision: Revision): Promise<ArchiveReplay> {
+  async #openReplayWithRevision(revision: Revision): Promise<ArchiveReplay> {
     const point = { kind: "revision", revision } as const;
-    const replay = await this.#openNearestReplay(point);
+    const replay = await this.#replayToPointOrNextBase(point);
     return replay.baseCompactedRevision <= revision ? replay : this.#restore(point);
   }
 
@@ -224,7 +239,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * not restorable, opens the next base snapshot instead, because the snapshot's uncompacted revisions may include the
    * point.
    */
-  async #openNearestReplay(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
+  async #replayToPointOrNextBase(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
     const [span, current] = [this.#findRestorableSpan(point), this.#currentReplay];
     if (span !== null) {
       const isUsable =
@@ -235,7 +250,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       if (isUsable && (isExact ? current.isRevisionOfLastEntry(point.revision) : reached >= point.revision))
         return current;
       if (isUsable && reached < point.revision && current.base === chooseBaseSnapshot(span, point)) {
-        if (await this.#advance(current, span, point)) return current;
+        if (await this.#tryReplayUpToPoint(current, span, point)) return current;
       }
       return this.#restore(point);
     }
@@ -247,7 +262,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     if (base === undefined) return this.#restore(point);
     if (current?.base === base) return current;
     const replay = await ArchiveReplay.open(this.#readContext, base, this.#damagedObjects);
-    if (replay === null) return this.#openNearestReplay(point);
+    if (replay === null) return this.#replayToPointOrNextBase(point);
     await this.#replaceCurrentReplay(replay);
     return replay;
   }
@@ -260,20 +275,29 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     const span = this.#intactHistory().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
     const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
-    if (span !== undefined) await this.#advance(replay, span, point);
+    if (span !== undefined) await this.#tryReplayUpToPoint(replay, span, point);
     return Math.min(last, replay.machine.revision);
   }
 
-  async #advance(replay: ArchiveReplay, span: RestorableSpan, point: RevisionOrTimePoint): Promise<boolean> {
+  async #tryReplayUpToPoint(
+    replay: ArchiveReplay,
+    span: RestorableSpan,
+    point: RevisionOrTimePoint,
+  ): Promise<boolean> {
     const isThere = await replay.replayUpTo(span.logs, point, this.#damagedObjects);
     await verifyLegacyLog(
-      { readContext: this.#readContext, history: this.#archivedHistory, span, damaged: this.#damagedObjects },
+      {
+        readContext: this.#readContext,
+        history: this.#archivedHistory,
+        span,
+        damagedObjects: this.#damagedObjects,
+      },
       replay,
     );
     return isThere;
   }
 
-  async #restore(point: ArchivePoint | null): Promise<ArchiveReplay> {
+  async #restore(point: RestoreTargetPoint | null): Promise<ArchiveReplay> {
     await this.#replaceCurrentReplay(null);
     const replay = await replayTo(this.#readContext, this.#archivedHistory, point, this.#damagedObjects);
     await this.#replaceCurrentReplay(replay);

@@ -5,7 +5,7 @@
  * - log: a protobuf message whose repeated field 1 has one LogEntry of raft.proto per index in the object name's range.
  * - hash: a state hash as text (kv/state/state-hash.ts).
  */
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
@@ -17,29 +17,29 @@ import {
   buildArchiveCatalogue,
   buildArchivedHistory,
   type ArchivedHistory,
-  type HashObject,
+  type StateHashObject,
   type LogObject,
 } from "./catalogue.ts";
 import {
   formatObjectName,
-  type BaseObjectName,
-  type LogObjectName,
+  type ParsedBaseSnapshotName,
+  type ParsedLogObjectName,
   historyFolder,
   type HistoryName,
-  type MarkerName,
-  type ObjectLineage,
+  type ParsedMarkerName,
+  type LineageAndKeyCount,
 } from "./layout.ts";
 
 /** The size limit of a log object's entries. It bounds the memory of a reader, which holds several objects. */
 export const MAX_LOG_OBJECT_BYTES = 16 * 1024 * 1024;
 
-const ENTRIES_FIELD = 1;
+const LOG_OBJECT_ENTRIES_FIELD = 1;
 
-export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
+export type ReadableObjectStore = Pick<ObjectStore, "location" | "get" | "list">;
 
 export interface LogBatch extends HistoryName {
   /** The lineage checksums that identify the log from which the entries come. Absent if the cluster records no lineage. */
-  readonly trace?: ObjectLineage;
+  readonly trace?: LineageAndKeyCount;
   /** One or more consecutive, committed entries. */
   readonly entries: readonly Entry[];
   /** The revision after the last entry; 0 if unknown. */
@@ -53,13 +53,13 @@ export interface LogBatch extends HistoryName {
 }
 
 /** Lists the archive, and returns one catalogue per folder. Rejects with the store's errors or NewerFormatError. */
-export async function listArchivedHistories(store: ReadableStore): Promise<readonly ArchivedHistory[]> {
+export async function listArchivedHistories(store: ReadableObjectStore): Promise<readonly ArchivedHistory[]> {
   return buildArchiveCatalogue(await store.list(""));
 }
 
 /** Lists one archive folder of a cluster. If the folder has no base snapshot, the result has no restorable ranges (`spans`). */
 export async function readArchivedHistory(
-  store: ReadableStore,
+  store: ReadableObjectStore,
   clusterId: string,
   branch: number = 1,
 ): Promise<ArchivedHistory> {
@@ -67,7 +67,7 @@ export async function readArchivedHistory(
   return found ?? buildArchivedHistory(clusterId, [], { branch, notes: [] });
 }
 
-export function writeMarker(store: ObjectStore, note: MarkerName): Promise<void> {
+export function writeMarker(store: ObjectStore, note: ParsedMarkerName): Promise<void> {
   return store.put(formatObjectName(note), new Uint8Array());
 }
 
@@ -77,7 +77,7 @@ export function writeMarker(store: ObjectStore, note: MarkerName): Promise<void>
  */
 export function writeBase(
   store: ObjectStore,
-  base: Omit<BaseObjectName, "kind">,
+  base: Omit<ParsedBaseSnapshotName, "kind">,
   chunks: AsyncIterable<Uint8Array>,
   expectedBytes?: number,
 ): Promise<void> {
@@ -85,22 +85,30 @@ export function writeBase(
 }
 
 /** Stores a batch of entries as one log object, and resolves to the fields of its name. */
-export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBatch): Promise<LogObjectName> {
-  const firstIndex = defined(entries[0], "a log object has entries").index;
+export async function writeLogObject(
+  store: ObjectStore,
+  { entries, ...batch }: LogBatch,
+): Promise<ParsedLogObjectName> {
+  const firstIndex = requireDefined(entries[0], "a log object has entries").index;
   assert(
     entries.every(({ index }, at) => index === firstIndex + at),
     "the entries of a log object are consecutive",
   );
   const writer = new MessageWriter();
   for (const entry of entries.toReversed())
-    writer.writeMessageField(ENTRIES_FIELD, () => writeEntry(writer, entry));
-  const name: LogObjectName = { ...batch, kind: "log", firstIndex, index: firstIndex + entries.length - 1 };
-  await store.put(formatObjectName(name), writer.buffer.subarray(writer.startOffset));
+    writer.writeMessageField(LOG_OBJECT_ENTRIES_FIELD, () => writeEntry(writer, entry));
+  const name: ParsedLogObjectName = {
+    ...batch,
+    kind: "log",
+    firstIndex,
+    index: firstIndex + entries.length - 1,
+  };
+  await store.put(formatObjectName(name), writer.buffer.subarray(writer.messageStartOffset));
   return name;
 }
 
 /** Stores a member's state hash at a log index, against which a restore verifies its own state. */
-export function writeHash(
+export function writeStateHash(
   store: ObjectStore,
   clusterId: string,
   index: LogIndex,
@@ -112,7 +120,7 @@ export function writeHash(
 
 /** Reads and verifies a log object. Rejects with RaftKvError "corruption" or the store's errors. */
 export async function readLogObject(
-  store: ReadableStore,
+  store: ReadableObjectStore,
   { name, firstIndex, index }: Pick<LogObject, "name" | "firstIndex" | "index">,
 ): Promise<readonly Entry[]> {
   const cursor = new MessageCursor(await contentToBuffer(store.get(name)));
@@ -120,7 +128,7 @@ export async function readLogObject(
   const damage = (what: string): RaftKvError =>
     new RaftKvError("corruption", `${store.location}/${name} is damaged: ${what}`);
   try {
-    while (cursor.seekToTag(bytesTag(ENTRIES_FIELD)))
+    while (cursor.seekToTag(bytesTag(LOG_OBJECT_ENTRIES_FIELD)))
       entries.push(decodeEntry(firstIndex + entries.length, cursor.readMessage()));
   } catch (error) {
     throw error instanceof RaftKvError ? damage(error.message) : error;
@@ -129,6 +137,6 @@ export async function readLogObject(
   return entries;
 }
 
-export async function readHash(store: ReadableStore, { name }: HashObject): Promise<string> {
+export async function readStateHash(store: ReadableObjectStore, { name }: StateHashObject): Promise<string> {
   return (await contentToBuffer(store.get(name))).toString();
 }

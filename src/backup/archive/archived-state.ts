@@ -15,22 +15,22 @@ import {
   restorePointText,
   spanCoversRestorePoint,
   lastSpanStartingBefore,
-  type ArchivePoint,
+  type RestoreTargetPoint,
   findOriginMarker,
 } from "./choice.ts";
 import {
   restorePointArgument,
-  coverageText,
+  describeRestorableSpans,
   archivePositionText,
   missingObjectsText,
   isoTimeText,
 } from "./coverage-text.ts";
-import type { DamagedObjects } from "./log-reading.ts";
+import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { verifyHashBeforePoint, verifyLegacyLog, verifyLineageAcrossGaps } from "./confirmation.ts";
+import { verifyLastStateHashBefore, verifyLegacyLog, verifyLineageAcrossGaps } from "./confirmation.ts";
 import { findIndexRangeAtTime } from "./times.ts";
 import { knownIdleUntilMs } from "./quiet-time.ts";
-import { markForksDamaged } from "./forks.ts";
+import { markDamagedFromLogDivergence } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
   readonly replay: ArchiveReplay;
@@ -47,12 +47,12 @@ export interface ArchivedState extends AsyncDisposable {
 export async function openArchivedState(
   readContext: ArchiveReadContext,
   clusterId: string | null,
-  point: ArchivePoint | null,
+  point: RestoreTargetPoint | null,
 ): Promise<ArchivedState> {
   const { store } = readContext;
   const histories = await listArchivedHistories(store);
   const cluster = chooseHistoryToRestore(store.location, histories, clusterId, point, readContext.wallMs?.());
-  const damaged: DamagedObjects = new Map();
+  const damaged: DamageByObjectName = new Map();
   const found =
     point?.kind === "time"
       ? await resolveTimeAcrossClockJumps(readContext, cluster, point.timeMs, damaged)
@@ -77,7 +77,7 @@ export async function openArchivedState(
   for (const parent of point === null && clusterId === null ? histories : [])
     if ((findOriginMarker(cluster, parent)?.index || Infinity) < lastKnownCommittedIndex(parent))
       warnings.push(
-        `this cluster was restored or forced without the last entries of another one: ${coverageText(parent)}`,
+        `this cluster was restored or forced without the last entries of another one: ${describeRestorableSpans(parent)}`,
       );
   return { replay, warnings, [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose]() };
 }
@@ -95,12 +95,12 @@ export async function resolveTimeAcrossClockJumps(
   readContext: ArchiveReadContext,
   history: ArchivedHistory,
   timeMs: number,
-  damaged: DamagedObjects,
+  damaged: DamageByObjectName,
 ): Promise<TimeLookupResult | null> {
   const { store, wallMs = Date.now } = readContext;
   const found = await findIndexRangeAtTime(store, history, timeMs, wallMs(), damaged);
   if (found === null) return null;
-  if (found.isCertain)
+  if (found.isUnambiguous)
     return found.first === 0 ? { kind: "before" } : { kind: "entry", index: found.last, endMs: found.endMs };
   const revisionAfter = async (index: number): Promise<Revision> => {
     await using replay = await replayTo(readContext, history, { kind: "entry", index }, damaged);
@@ -120,7 +120,7 @@ export async function resolveTimeAcrossClockJumps(
 export function archiveEndsBeforeTime(
   { wallMs = Date.now }: ArchiveReadContext,
   history: ArchivedHistory,
-  point: ArchivePoint,
+  point: RestoreTargetPoint,
   { appliedPosition }: ArchiveReplay,
   endMs: number = appliedPosition.timeMs,
 ): boolean {
@@ -136,7 +136,7 @@ export function archiveEndsBeforeTime(
 /** Returns a copy of the catalogue without the damaged objects, with its restorable ranges recalculated. */
 export function withoutDamagedObjects(
   { clusterId, objects, ...rest }: ArchivedHistory,
-  damaged: DamagedObjects,
+  damaged: DamageByObjectName,
 ): ArchivedHistory {
   return buildArchivedHistory(
     clusterId,
@@ -152,11 +152,11 @@ export function withoutDamagedObjects(
 export async function replayTo(
   readContext: ArchiveReadContext,
   cluster: ArchivedHistory,
-  asked: ArchivePoint | null,
-  damaged: DamagedObjects,
+  asked: RestoreTargetPoint | null,
+  damaged: DamageByObjectName,
 ): Promise<ArchiveReplay> {
   const { store } = readContext;
-  await markForksDamaged(store, cluster, damaged);
+  await markDamagedFromLogDivergence(store, cluster, damaged);
   const unreadable = new Map<string, RaftKvError>();
   async function* get(name: string): AsyncGenerator<Uint8Array> {
     try {
@@ -181,8 +181,8 @@ export async function replayTo(
 async function replaySkippingDamage(
   readContext: ArchiveReadContext,
   cluster: ArchivedHistory,
-  asked: ArchivePoint | null,
-  damaged: DamagedObjects,
+  asked: RestoreTargetPoint | null,
+  damaged: DamageByObjectName,
 ): Promise<ArchiveReplay> {
   const point = asked ?? { kind: "entry", index: lastKnownCommittedIndex(cluster) };
   for (let all = cluster; ;) {
@@ -199,11 +199,11 @@ async function replaySkippingDamage(
     }
     const known = damaged.size;
     const replay = await ArchiveReplay.open(readContext, chooseBaseSnapshot(span, point), damaged);
-    const confirming = { readContext: readContext, history: all, span, damaged };
+    const confirming = { readContext, history: all, span, damagedObjects: damaged };
     if (replay !== null) {
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
       const isThere = await closeOnError({ close }, async () => {
-        await verifyHashBeforePoint(confirming, replay, point);
+        await verifyLastStateHashBefore(confirming, replay, point);
         const hasReached = await replay.replayUpTo(span.logs, point, damaged);
         if (point.kind === "revision" && point.cutsEntry === true)
           replay.throwIfRevisionSkipped(point.revision);
@@ -227,7 +227,7 @@ async function replaySkippingDamage(
 async function relistHistory(
   { store }: ArchiveReadContext,
   before: ArchivedHistory,
-  damaged: DamagedObjects,
+  damaged: DamageByObjectName,
 ): Promise<ArchivedHistory> {
   const { objects } = await readArchivedHistory(store, before.clusterId, before.branch);
   const names = new Set(objects.map(({ name }) => name));
@@ -239,8 +239,8 @@ async function relistHistory(
 function unrestorableError(
   location: string,
   all: ArchivedHistory,
-  damaged: DamagedObjects,
-  point: ArchivePoint | null,
+  damaged: DamageByObjectName,
+  point: RestoreTargetPoint | null,
   span: RestorableSpan | null,
 ): RaftKvError {
   const intact = withoutDamagedObjects(all, damaged);
@@ -252,7 +252,8 @@ function unrestorableError(
       : gap === undefined
         ? []
         : [missingObjectsText(all.clusterId, gap, all.branch)];
-  if (causes.length === 0) return new RaftKvError("failedPrecondition", `${what}: ${coverageText(intact)}`);
+  if (causes.length === 0)
+    return new RaftKvError("failedPrecondition", `${what}: ${describeRestorableSpans(intact)}`);
   const next = intact.spans.find(({ first }) => first.index > (span?.last.index ?? 0));
   const ways = [
     span === null

@@ -5,15 +5,19 @@ import { corruptFileError } from "../../engine/storage/refusal.ts";
 import { loadSegments } from "../../engine/storage/snapshot/checkpoint-loading.ts";
 import { loadSnapshot, SnapshotEndDetector } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
-import { spoolFileOf, ChecksumVerifier, type FilePart } from "../../engine/storage/values/segment-reading.ts";
+import {
+  backingFileReaderOf,
+  ChecksumVerifier,
+  type FileFromOffset,
+} from "../../engine/storage/values/segment-reading.ts";
 import type { ScratchFile } from "./scratch-file.ts";
 
 /** The files that receive the base's segments. The restored store reads its values from them. */
-export interface BaseFiles {
-  readonly sharedFile: ScratchFile;
+export interface SegmentDestinations {
+  readonly fileSharedBySegments: ScratchFile;
   /**
    * Creates a separate file for a segment's values, which a new member can adopt without copying. If null, values go to
-   * `sharedFile`.
+   * `fileSharedBySegments`.
    */
   readonly createSegmentFile: (() => Promise<ScratchFile>) | null;
 }
@@ -22,11 +26,11 @@ export interface BaseFiles {
 export async function loadBase(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
-  { sharedFile, createSegmentFile }: BaseFiles,
+  { fileSharedBySegments, createSegmentFile }: SegmentDestinations,
   onBytes: (bytes: number) => void,
 ): Promise<SnapshotContent> {
   await using reader = new PrefetchingReader(chunks, onBytes);
-  const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<FilePart> => {
+  const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<FileFromOffset> => {
     const start = file.size;
     for (const check = new ChecksumVerifier(path, sum); check.remainingBytes > 0;) {
       const chunk = await reader.readChunk(({ length }) => Math.min(length, check.remainingBytes));
@@ -38,11 +42,11 @@ export async function loadBase(
   const content = await loadSnapshot(path, readCheckpointChunks(reader));
   await loadSegments(content, {
     closesKeysFilesAfterLoad: false,
-    openKeysFile: (info) => copy(info.keys, sharedFile),
+    openKeysFile: (info) => copy(info.keys, fileSharedBySegments),
     async openValuesFile(info) {
       const own = (await createSegmentFile?.()) ?? null;
-      const file = spoolFileOf(await copy(info.values, own ?? sharedFile));
-      return own === null ? file : { ...file, moveTo: own.startSyncForRename() };
+      const file = backingFileReaderOf(await copy(info.values, own ?? fileSharedBySegments));
+      return own === null ? file : { ...file, moveTo: own.startSyncAndPrepareRename() };
     },
   });
   // Reading to the end of the stream also verifies the checksum at the end of the archive object.
@@ -53,7 +57,7 @@ export async function loadBase(
 
 async function* readCheckpointChunks(reader: PrefetchingReader): AsyncGenerator<Uint8Array> {
   for (const end = new SnapshotEndDetector(); !end.hasReachedEnd;) {
-    const chunk = await reader.readChunk((bytes) => end.consume(bytes));
+    const chunk = await reader.readChunk((bytes) => end.consumeAndCountSnapshotBytes(bytes));
     if (chunk.length === 0) return;
     yield chunk;
   }

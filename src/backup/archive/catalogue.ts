@@ -8,13 +8,13 @@ import { skewAdjustedTimestampMs } from "../../engine/kv/history/time-search.ts"
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   parseObjectName,
-  type BaseObjectName,
-  type HashObjectName,
-  type LogObjectName,
+  type ParsedBaseSnapshotName,
+  type ParsedStateHashName,
+  type ParsedLogObjectName,
   type ArchivePosition,
   historyFolder,
-  type MarkerName,
-  type ObjectName,
+  type ParsedMarkerName,
+  type ParsedObjectName,
 } from "./layout.ts";
 
 /** An object in the archive's listing. `size` is its stored size in bytes. */
@@ -24,23 +24,23 @@ export interface ListedObject {
   readonly modifiedMs?: number;
 }
 
-export type BaseObject = BaseObjectName & ListedObject;
-export type LogObject = LogObjectName & ListedObject;
-export type HashObject = HashObjectName & ListedObject;
-export type ArchiveObject = BaseObject | LogObject | HashObject;
+export type BaseSnapshotObject = ParsedBaseSnapshotName & ListedObject;
+export type LogObject = ParsedLogObjectName & ListedObject;
+export type StateHashObject = ParsedStateHashName & ListedObject;
+export type ArchiveObject = BaseSnapshotObject | LogObject | StateHashObject;
 
 /** A part of the log in which the state after every entry can be restored. */
 export interface RestorableSpan {
   readonly first: ArchivePosition;
   readonly last: ArchivePosition;
   /** The base snapshots, oldest first. Never empty: the oldest is at `first`. */
-  readonly bases: readonly BaseObject[];
+  readonly bases: readonly BaseSnapshotObject[];
   /** The log objects with an entry after `first`, sorted by first index. They may overlap. */
   readonly logs: readonly LogObject[];
 }
 
 /** A range of the log that cannot be restored, because objects are missing from the archive. */
-export interface Gap {
+export interface ArchiveGap {
   /** The last restorable state before the gap, or null. */
   readonly after: ArchivePosition | null;
   /** The first restorable state after the gap, or null. */
@@ -59,10 +59,10 @@ export interface Gap {
 export interface ArchivedHistory {
   readonly clusterId: string;
   readonly branch: number;
-  readonly notes: readonly (MarkerName & ListedObject)[];
+  readonly notes: readonly (ParsedMarkerName & ListedObject)[];
   /** The restorable spans, oldest first. An agent resumes at the end of the last span. */
   readonly spans: readonly RestorableSpan[];
-  readonly gaps: readonly Gap[];
+  readonly gaps: readonly ArchiveGap[];
   /** All objects, sorted by log index. A log object is sorted by the index of its last entry. */
   readonly objects: readonly ArchiveObject[];
   readonly bytes: number;
@@ -70,7 +70,7 @@ export interface ArchivedHistory {
 
 /** Groups an archive's objects into one catalogue per cluster and branch, sorted by end time. Throws NewerFormatError. */
 export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonly ArchivedHistory[] {
-  const named = listing.flatMap((listed): (ObjectName & ListedObject)[] => {
+  const named = listing.flatMap((listed): (ParsedObjectName & ListedObject)[] => {
     const parsed = parseObjectName(listed.name);
     return parsed === null ? [] : [{ ...parsed, ...listed }];
   });
@@ -120,8 +120,8 @@ export function lastIdleMarkerIndex(notes: ArchivedHistory["notes"]): LogIndex {
 }
 
 function restorableSpanFromBase(
-  base: BaseObject,
-  allBases: readonly BaseObject[],
+  base: BaseSnapshotObject,
+  allBases: readonly BaseSnapshotObject[],
   allLogs: readonly LogObject[],
 ): RestorableSpan {
   const logs: LogObject[] = [];
@@ -152,8 +152,8 @@ function findGaps(
   spans: readonly RestorableSpan[],
   logs: readonly LogObject[],
   lastIndex: LogIndex,
-): readonly Gap[] {
-  return [...spans, null].flatMap((next, at): Gap[] => {
+): readonly ArchiveGap[] {
+  return [...spans, null].flatMap((next, at): ArchiveGap[] => {
     const [after, before] = [spans[at - 1]?.last ?? null, next?.first ?? null];
     const stranded = logs.filter(
       ({ index }) => index > (after?.index ?? 0) && index <= (before?.index ?? Infinity),
@@ -169,7 +169,7 @@ function findGaps(
  * Returns the stored sizes of the newest base snapshot and of the log after it. A new snapshot is due once that log is
  * as large as the newest snapshot.
  */
-export function newestBaseAndLogBytes({ bases, logs }: RestorableSpan): {
+export function sizesOfNewestBaseAndLaterLog({ bases, logs }: RestorableSpan): {
   readonly baseBytes: number;
   readonly logBytes: number;
 } {

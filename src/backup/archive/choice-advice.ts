@@ -5,7 +5,7 @@ import { candidateHistories } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
 /** Returns the id "CLUSTER.BRANCH", which stays unambiguous if the cluster gets more histories. */
-export function fullHistoryId({ clusterId, branch }: ArchivedHistory): string {
+export function historyIdWithBranch({ clusterId, branch }: ArchivedHistory): string {
   return `${clusterId}.${branch}`;
 }
 
@@ -17,7 +17,7 @@ export function commandToSaveLatestState(
   history: ArchivedHistory,
   archiveArguments: readonly string[],
 ): string {
-  const from = ["--from", ...archiveArguments, "--from-cluster", fullHistoryId(history)];
+  const from = ["--from", ...archiveArguments, "--from-cluster", historyIdWithBranch(history)];
   return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);
 }
 
@@ -30,11 +30,12 @@ export function historyChoiceAdvice(
   all: readonly ArchivedHistory[],
   archiveArguments: readonly string[],
 ): string | null {
-  const isOther = (each: ArchivedHistory): boolean => fullHistoryId(each) !== fullHistoryId(running);
+  const isOther = (each: ArchivedHistory): boolean =>
+    historyIdWithBranch(each) !== historyIdWithBranch(running);
   if (!candidateHistories(all, null, 0).some(isOther)) return null;
   const status = quotedCommand("raftkv", "backup", "status", ...archiveArguments);
   return (
-    `has several histories, so a restore of the running cluster needs --from-cluster ${fullHistoryId(running)}, as in ` +
+    `has several histories, so a restore of the running cluster needs --from-cluster ${historyIdWithBranch(running)}, as in ` +
     `${commandToSaveLatestState(running, archiveArguments)}. That leaves out the writes that only the other histories have: see ${status}. ` +
     "To restore without the flag, stop any agents of those, and move their folders to another archive: " +
     all.filter(isOther).map(historyFolder).join(", ")

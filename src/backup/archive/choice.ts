@@ -3,18 +3,18 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
-  type BaseObject,
+  type BaseSnapshotObject,
   type ArchivedHistory,
   type RestorableSpan,
   lastIdleMarkerIndex,
   type ListedObject,
 } from "./catalogue.ts";
-import { coverageText, isoTimeText, lastKeyCount } from "./coverage-text.ts";
-import { historyFolder, type OriginMarkerName } from "./layout.ts";
+import { describeRestorableSpans, isoTimeText, lastKeyCount } from "./coverage-text.ts";
+import { historyFolder, type ParsedOriginMarkerName } from "./layout.ts";
 import { hasClockJumps, mayHaveBeenRunningAt, objectTimestamps } from "./times.ts";
 import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
-export type ArchivePoint =
+export type RestoreTargetPoint =
   /**
    * The state after the log entry that created this revision. An entry can create several revisions. If `cutsEntry` is
    * true, the replay stops within the entry, right after this revision, and cannot be continued.
@@ -24,7 +24,7 @@ export type ArchivePoint =
   | { readonly kind: "time"; readonly timeMs: number }
   | { readonly kind: "entry"; readonly index: LogIndex };
 
-export function restorePointText(point: ArchivePoint): string {
+export function restorePointText(point: RestoreTargetPoint): string {
   if (point.kind === "time") return isoTimeText(point.timeMs);
   return point.kind === "revision" ? `revision ${point.revision}` : `entry ${point.index}`;
 }
@@ -45,7 +45,7 @@ export function chooseHistoryToRestore(
   location: string,
   clusters: readonly ArchivedHistory[],
   clusterId: string | null,
-  point: ArchivePoint | null,
+  point: RestoreTargetPoint | null,
   nowMs: number = Date.now(),
   known: readonly ArchivedHistory[] = clusters,
 ): ArchivedHistory {
@@ -74,7 +74,9 @@ export function chooseHistoryToRestore(
   const hasBranches = (one: ArchivedHistory): boolean =>
     one.branch === 1 && historiesMatchingId(clusters, one.clusterId).length > 1;
   const list = (found.length > 0 ? found : clusters)
-    .map((each) => coverageText(hasBranches(each) ? { ...each, clusterId: `${each.clusterId}.1` } : each))
+    .map((each) =>
+      describeRestorableSpans(hasBranches(each) ? { ...each, clusterId: `${each.clusterId}.1` } : each),
+    )
     .join("; ");
   throw new RaftKvError("failedPrecondition", `${location} ${why}: ${list}`);
 }
@@ -96,7 +98,7 @@ export function historiesMatchingId(
 export function findOriginMarker(
   child: ArchivedHistory,
   parent: ArchivedHistory,
-): (OriginMarkerName & ListedObject) | undefined {
+): (ParsedOriginMarkerName & ListedObject) | undefined {
   const origins = child.notes
     .filter((each) => each.kind === "origin")
     .filter((each) => each.parent === historyFolder(parent));
@@ -128,7 +130,7 @@ function supersedesHistory(
 }
 
 /** Returns whether the cluster archived in `history` is known to have kept running after `later` began. */
-function hasRunConcurrently(history: ArchivedHistory, later: ArchivedHistory): boolean {
+function keptRunningAfterStartOf(history: ArchivedHistory, later: ArchivedHistory): boolean {
   const endIndex = findOriginMarker(later, history)?.parentIndex || Infinity;
   return findOriginMarker(history, later)?.parentIndex === 0 || lastKnownCommittedIndex(history) > endIndex;
 }
@@ -138,7 +140,11 @@ function hasRunConcurrently(history: ArchivedHistory, later: ArchivedHistory): b
  * point can have skipped revisions. To find where the child's own revisions can begin, this counts back from its first
  * restorable state to the branch point, assuming at most one revision per log entry.
  */
-function mayHaveMadeRevision(child: ArchivedHistory, parent: ArchivedHistory, revision: Revision): boolean {
+function mayRevisionPostdateBranching(
+  child: ArchivedHistory,
+  parent: ArchivedHistory,
+  revision: Revision,
+): boolean {
   const [shared, first] = [findOriginMarker(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
@@ -146,7 +152,7 @@ function mayHaveMadeRevision(child: ArchivedHistory, parent: ArchivedHistory, re
 /** Returns whether the restore point is at or before log index `index`, as far as the object names show. */
 export function isPointAtOrBeforeIndex(
   { objects }: ArchivedHistory,
-  point: ArchivePoint,
+  point: RestoreTargetPoint,
   index: LogIndex,
 ): boolean {
   if (point.kind === "entry") return point.index <= index;
@@ -161,7 +167,7 @@ export function isPointAtOrBeforeIndex(
 /** Returns the histories that may contain the requested restore point. A null point means the latest state. */
 export function candidateHistories(
   clusters: readonly ArchivedHistory[],
-  point: ArchivePoint | null,
+  point: RestoreTargetPoint | null,
   nowMs: number,
 ): readonly ArchivedHistory[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
@@ -184,7 +190,8 @@ export function candidateHistories(
       .filter((history) =>
         covering.some(
           (other) =>
-            other.clusterId === history.clusterId || mayHaveMadeRevision(history, other, point.revision),
+            other.clusterId === history.clusterId ||
+            mayRevisionPostdateBranching(history, other, point.revision),
         ),
       )
       .filter(
@@ -198,8 +205,8 @@ export function candidateHistories(
   // Also include every cluster that ran concurrently with one in `writing`. Such a cluster may have been running at the
   // requested time although it has no objects for that time: it may have been idle, or its objects may have expired.
   const isBeside = (each: ArchivedHistory, other: ArchivedHistory): boolean =>
-    hasRunConcurrently(each, other) ||
-    (hasRunConcurrently(other, each) &&
+    keptRunningAfterStartOf(each, other) ||
+    (keptRunningAfterStartOf(other, each) &&
       !isPointAtOrBeforeIndex(other, point, findOriginMarker(each, other)?.index ?? 0));
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
@@ -208,7 +215,7 @@ export function candidateHistories(
 function checkTimeIsUnambiguous(
   history: ArchivedHistory,
   all: readonly ArchivedHistory[],
-  point: ArchivePoint | null,
+  point: RestoreTargetPoint | null,
   nowMs: number,
 ): void {
   if (point?.kind !== "time") return;
@@ -217,7 +224,7 @@ function checkTimeIsUnambiguous(
     isPointAtOrBeforeIndex(other, point, findOriginMarker(history, other)?.index ?? 0);
   const running = candidateHistories(all, point, nowMs).filter((each) => each !== history && !isShared(each));
   const earlier = (
-    activityAt(history, timeMs).hasEntriesByQueryTime || all.some(isShared) ? [] : history.notes
+    historyActivityAround(history, timeMs).hasEntriesUpToTargetTime || all.some(isShared) ? [] : history.notes
   )
     .filter((each) => each.kind === "origin")
     .filter((origin) => origin.parentIndex > 0 && historyStartTimeMs(origin) > timeMs);
@@ -241,7 +248,7 @@ function checkTimeIsUnambiguous(
  * Returns when an origin marker was written, by the backup agent's clock. If that clock was clearly wrong
  * (`isImpossibleTime`), returns the marker's modification time in the storage instead.
  */
-function historyStartTimeMs({ timeMs, modifiedMs }: OriginMarkerName & ListedObject): number {
+function historyStartTimeMs({ timeMs, modifiedMs }: ParsedOriginMarkerName & ListedObject): number {
   return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
 
@@ -255,21 +262,21 @@ function historiesActiveAt(
     return including.length > 0 ? including : clusters;
   }
   const [latest, ...others] = clusters
-    .map((each) => activityAt(each, timeMs))
+    .map((each) => historyActivityAround(each, timeMs))
     .filter(({ lastActiveAtMs }) => lastActiveAtMs > 0)
     .toSorted(
       (a, b) =>
         b.lastActiveAtMs - a.lastActiveAtMs ||
-        Number(b.hasEntriesByQueryTime) - Number(a.hasEntriesByQueryTime),
+        Number(b.hasEntriesUpToTargetTime) - Number(a.hasEntriesUpToTargetTime),
     );
   if (latest === undefined) return [];
   const hasBegun = latest.history.notes.every(
     (note) => note.kind !== "origin" || historyStartTimeMs(note) <= timeMs,
   );
-  if (!latest.hasEntriesByQueryTime && !hasBegun) return clusters;
+  if (!latest.hasEntriesUpToTargetTime && !hasBegun) return clusters;
   const rivals = others.filter(
-    ({ isActiveSinceQueryTime, hasEntriesByQueryTime }) =>
-      !latest.isActiveSinceQueryTime || (isActiveSinceQueryTime && hasEntriesByQueryTime),
+    ({ isActiveAtOrAfterTargetTime, hasEntriesUpToTargetTime }) =>
+      !latest.isActiveAtOrAfterTargetTime || (isActiveAtOrAfterTargetTime && hasEntriesUpToTargetTime),
   );
   return [latest, ...rivals].map(({ history }) => history);
 }
@@ -283,11 +290,11 @@ interface HistoryActivity {
    * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because the
    * snapshot of a restored cluster still has a timestamp from the cluster that was backed up.
    */
-  readonly hasEntriesByQueryTime: boolean;
-  readonly isActiveSinceQueryTime: boolean;
+  readonly hasEntriesUpToTargetTime: boolean;
+  readonly isActiveAtOrAfterTargetTime: boolean;
 }
 
-function activityAt(history: ArchivedHistory, timeMs: number): HistoryActivity {
+function historyActivityAround(history: ArchivedHistory, timeMs: number): HistoryActivity {
   const { objects, notes } = history;
   const times = [
     ...objectTimestamps(objects),
@@ -296,10 +303,10 @@ function activityAt(history: ArchivedHistory, timeMs: number): HistoryActivity {
   return {
     history,
     lastActiveAtMs: times.reduce((most, each) => (each <= timeMs ? Math.max(most, each) : most), 0),
-    hasEntriesByQueryTime: objects.some(
+    hasEntriesUpToTargetTime: objects.some(
       (each) => each.kind === "log" && each.firstTimeMs > 0 && each.firstTimeMs <= timeMs,
     ),
-    isActiveSinceQueryTime: times.some((each) => each >= timeMs),
+    isActiveAtOrAfterTargetTime: times.some((each) => each >= timeMs),
   };
 }
 
@@ -313,7 +320,7 @@ export function earliestRestorableTimeMs({ first, bases, logs }: RestorableSpan)
 /** Returns the last restorable range of the log that begins at or before the restore point, or null. */
 export function lastSpanStartingBefore(
   { spans }: ArchivedHistory,
-  point: ArchivePoint,
+  point: RestoreTargetPoint,
 ): RestorableSpan | null {
   const found = spans.findLast((span) => {
     if (point.kind === "time") return earliestRestorableTimeMs(span) <= point.timeMs;
@@ -328,7 +335,7 @@ export function lastSpanStartingBefore(
  */
 export function spanCoversRestorePoint(
   { last, logs }: RestorableSpan,
-  point: ArchivePoint,
+  point: RestoreTargetPoint,
   all: ArchivedHistory,
 ): boolean {
   if (point.kind === "entry") return point.index <= last.index;
@@ -346,14 +353,14 @@ export function spanCoversRestorePoint(
 }
 
 /** Returns the newest base that is not after the point, or else the oldest. */
-export function chooseBaseSnapshot({ bases }: RestorableSpan, point: ArchivePoint): BaseObject {
-  const isBefore = ({ index, revision, timeMs }: BaseObject): boolean => {
+export function chooseBaseSnapshot({ bases }: RestorableSpan, point: RestoreTargetPoint): BaseSnapshotObject {
+  const isBefore = ({ index, revision, timeMs }: BaseSnapshotObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
     // The base's revision must be strictly lower. Users and leases can change without a new revision, so a base at the
     // same revision may contain changes from after the restore point.
     return point.kind === "revision" ? revision < point.revision : timeMs <= point.timeMs;
   };
-  return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;
+  return (bases.findLast(isBefore) ?? bases[0]) as BaseSnapshotObject;
 }
 
 function hasRevisionMatching({ objects }: ArchivedHistory, test: (revision: Revision) => boolean): boolean {

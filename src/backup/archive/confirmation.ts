@@ -3,11 +3,11 @@
  * one hash is compared. That also detects earlier errors, because a state that has diverged stays different.
  */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
-import { readHash } from "./archive-objects.ts";
-import type { ArchivedHistory, HashObject, RestorableSpan } from "./catalogue.ts";
-import type { ArchivePoint } from "./choice.ts";
+import { readStateHash } from "./archive-objects.ts";
+import type { ArchivedHistory, StateHashObject, RestorableSpan } from "./catalogue.ts";
+import type { RestoreTargetPoint } from "./choice.ts";
 import { archivePositionText } from "./coverage-text.ts";
-import type { DamagedObjects } from "./log-reading.ts";
+import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
 import { checkObjectAncestry, lastCommonIndex } from "./ancestry.ts";
 import { mixedHistoriesText } from "./forks.ts";
@@ -16,17 +16,17 @@ export interface HashCheckContext {
   readonly readContext: ArchiveReadContext;
   readonly history: ArchivedHistory;
   readonly span: RestorableSpan;
-  readonly damaged: DamagedObjects;
+  readonly damagedObjects: DamageByObjectName;
 }
 
 /**
  * Replays up to the last stored state hash that certainly precedes the restore point. Rejects with RaftKvError
  * "corruption" if the replayed state has another hash.
  */
-export async function verifyHashBeforePoint(
+export async function verifyLastStateHashBefore(
   context: HashCheckContext,
   replay: ArchiveReplay,
-  point: ArchivePoint,
+  point: RestoreTargetPoint,
 ): Promise<void> {
   const reaching = context.span.logs.find(({ index, revision, timeMs }) => {
     if (index <= replay.base.index || point.kind === "entry") return false;
@@ -34,7 +34,7 @@ export async function verifyHashBeforePoint(
   });
   const end = point.kind === "entry" ? point.index : (reaching?.firstIndex ?? Infinity) - 1;
   const hashes = usableHashObjects(context).filter(({ index }) => replay.base.index <= index && index <= end);
-  await compareFirstIntactHash(context, replay, hashes.toReversed());
+  await checkReplayAgainstFirstIntactHash(context, replay, hashes.toReversed());
 }
 
 /**
@@ -43,8 +43,11 @@ export async function verifyHashBeforePoint(
  * stored state hash. Rejects with RaftKvError "corruption" if the hash differs.
  */
 export async function verifyLegacyLog(context: HashCheckContext, replay: ArchiveReplay): Promise<void> {
-  const { readContext, span, damaged } = context;
-  const [from, to] = [Math.max(replay.hashVerifiedIndex, replay.base.index), replay.appliedPosition.index];
+  const { readContext, span, damagedObjects } = context;
+  const [from, to] = [
+    Math.max(replay.lastIndexVerifiedByHash, replay.base.index),
+    replay.appliedPosition.index,
+  ];
   const isUntraced =
     from < to && span.logs.some((log) => log.trace === undefined && log.index > from && log.firstIndex <= to);
   const hashes = usableHashObjects(context).filter(({ index }) => index >= to);
@@ -52,13 +55,17 @@ export async function verifyLegacyLog(context: HashCheckContext, replay: Archive
   await using ahead = await ArchiveReplay.open(
     { ...readContext, movesSegments: false },
     replay.base,
-    damaged,
+    damagedObjects,
   );
   if (ahead === null) return;
-  // The second replay reads past the restore point. Give it a copy of `damaged`, so that damage that it finds there
+  // The second replay reads past the restore point. Give it a copy of `damagedObjects`, so that damage that it finds there
   // does not affect this restore.
-  await compareFirstIntactHash({ ...context, damaged: new Map(damaged) }, ahead, hashes);
-  replay.hashVerifiedIndex = Math.max(replay.hashVerifiedIndex, ahead.hashVerifiedIndex);
+  await checkReplayAgainstFirstIntactHash(
+    { ...context, damagedObjects: new Map(damagedObjects) },
+    ahead,
+    hashes,
+  );
+  replay.lastIndexVerifiedByHash = Math.max(replay.lastIndexVerifiedByHash, ahead.lastIndexVerifiedByHash);
 }
 
 /**
@@ -66,7 +73,7 @@ export async function verifyLegacyLog(context: HashCheckContext, replay: Archive
  * followed across a gap, so this compares lineage samples. Rejects with RaftKvError "corruption" on a mismatch.
  */
 export async function verifyLineageAcrossGaps(
-  { readContext, history, damaged }: HashCheckContext,
+  { readContext, history, damagedObjects }: HashCheckContext,
   replay: ArchiveReplay,
 ): Promise<void> {
   const base = history.spans.at(-1)?.bases[0];
@@ -74,7 +81,7 @@ export async function verifyLineageAcrossGaps(
   const isAfter = replay.base.index >= base.index;
   await using later = isAfter
     ? null
-    : await ArchiveReplay.open({ ...readContext, movesSegments: false }, base, new Map(damaged));
+    : await ArchiveReplay.open({ ...readContext, movesSegments: false }, base, new Map(damagedObjects));
   const { appliedIndex, lineage } = (later ?? replay).machine;
   const witness = { appliedIndex, waypoints: lineage.samples };
   const before = history.objects.filter(({ index }) => index < base.index && index <= appliedIndex);
@@ -86,29 +93,29 @@ export async function verifyLineageAcrossGaps(
     );
 }
 
-function usableHashObjects({ history, span, damaged }: HashCheckContext): readonly HashObject[] {
+function usableHashObjects({ history, span, damagedObjects }: HashCheckContext): readonly StateHashObject[] {
   return history.objects
     .filter((each) => each.kind === "hash")
-    .filter(({ name, index }) => index <= span.last.index && !damaged.has(name));
+    .filter(({ name, index }) => index <= span.last.index && !damagedObjects.has(name));
 }
 
 /**
  * Finds the first of `hashes` that is intact, replays the log up to its index, and compares it with the hash of the
  * replayed state. Nothing is compared if the log does not reach that index.
  */
-async function compareFirstIntactHash(
-  { readContext: { store }, span, damaged }: HashCheckContext,
+async function checkReplayAgainstFirstIntactHash(
+  { readContext: { store }, span, damagedObjects }: HashCheckContext,
   replay: ArchiveReplay,
-  hashes: readonly HashObject[],
+  hashes: readonly StateHashObject[],
 ): Promise<void> {
   for (const stored of hashes) {
-    const hash = await readHash(store, stored).catch((error: unknown) => {
+    const hash = await readStateHash(store, stored).catch((error: unknown) => {
       if (!isCorruptionError(error)) throw error;
-      damaged.set(stored.name, error.message);
+      damagedObjects.set(stored.name, error.message);
       return null;
     });
     if (hash === null) continue;
-    if (!(await replay.replayUpTo(span.logs, { kind: "entry", index: stored.index }, damaged))) return;
+    if (!(await replay.replayUpTo(span.logs, { kind: "entry", index: stored.index }, damagedObjects))) return;
     if (replay.computeStateHash() !== hash) {
       throw new RaftKvError(
         "corruption",
@@ -116,7 +123,7 @@ async function compareFirstIntactHash(
           `The log after the base of ${archivePositionText(replay.base)} may join two histories. Try an earlier --at`,
       );
     }
-    replay.hashVerifiedIndex = stored.index;
+    replay.lastIndexVerifiedByHash = stored.index;
     return;
   }
 }

@@ -1,5 +1,5 @@
 /** Formats the restorable ranges of an archive for messages. Times are in UTC, in a form that --at accepts. */
-import type { ArchivedHistory, Gap, RestorableSpan } from "./catalogue.ts";
+import type { ArchivedHistory, ArchiveGap, RestorableSpan } from "./catalogue.ts";
 import { paddedIndex, type ArchivePosition, historyFolder, type HistoryName } from "./layout.ts";
 
 export function isoTimeText(timeMs: number): string {
@@ -35,7 +35,7 @@ export function lastKeyCount({ objects }: ArchivedHistory): number | null {
   );
 }
 
-export function coverageText(history: ArchivedHistory): string {
+export function describeRestorableSpans(history: ArchivedHistory): string {
   const end = history.spans.at(-1)?.last.index ?? Infinity;
   const keys = lastKeyCount({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
   const rest = history.gaps.at(-1)?.before === null ? ", and a gap after that" : "";
@@ -46,7 +46,7 @@ export function coverageText(history: ArchivedHistory): string {
 /** Returns a message that names the objects whose absence causes a gap. */
 export function missingObjectsText(
   clusterId: string,
-  { missing, stranded }: Gap,
+  { missing, stranded }: ArchiveGap,
   branch: number = 1,
 ): string {
   const folder = historyFolder({ clusterId, branch });

@@ -8,7 +8,7 @@ import { lastKeyCount } from "./coverage-text.ts";
  * history of the replaced cluster, or the latest one if there are several. Returns null otherwise, and also if `own`
  * has no base snapshot yet.
  */
-export function findHistoryLostToEmptyStart(
+export function findHistoryReplacedByEmptyCluster(
   all: readonly ArchivedHistory[],
   own: ArchivedHistory,
 ): ArchivedHistory | null {

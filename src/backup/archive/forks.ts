@@ -3,9 +3,9 @@
  * RULES.md).
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
-import { readLogObject, type ReadableStore } from "./archive-objects.ts";
+import { readLogObject, type ReadableObjectStore } from "./archive-objects.ts";
 import type { ArchivedHistory, ListedObject } from "./catalogue.ts";
-import { logMayContinueLineage, type DamagedObjects } from "./log-reading.ts";
+import { isLogObjectConsistentWithLineage, type DamageByObjectName } from "./log-reading.ts";
 
 export function mixedHistoriesText(one: ListedObject, other: ListedObject): string {
   return `${one.name} and ${other.name} belong to different histories: move the objects of one to another archive`;
@@ -18,10 +18,10 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
  *
  * A log object is downloaded only if it overlaps an object that has a different lineage sample.
  */
-export async function markForksDamaged(
-  store: ReadableStore,
+export async function markDamagedFromLogDivergence(
+  store: ReadableObjectStore,
   { objects }: ArchivedHistory,
-  damaged: DamagedObjects,
+  damaged: DamageByObjectName,
 ): Promise<boolean> {
   const traced = objects.filter((each) => each.kind !== "hash").filter(({ trace }) => trace !== undefined);
   let forkIndex = Infinity;
@@ -38,7 +38,7 @@ export async function markForksDamaged(
     if (entries === null) continue;
     const other = within
       .values()
-      .find(({ index, trace }) => !logMayContinueLineage(log, entries, index, trace?.checksum));
+      .find(({ index, trace }) => !isLogObjectConsistentWithLineage(log, entries, index, trace?.checksum));
     if (other === undefined) continue;
     forkIndex = log.firstIndex;
     const why = mixedHistoriesText(log, other);

@@ -4,10 +4,10 @@
  *   <history>/base/<index>-<revision>-<time>-<checksum>-<trace>.v2            the state after an entry (snapshot-stream.ts)
  *   <history>/log/<first>-<last>-<revision>-<first time>-<time>-<trace>.v2    committed entries (archive-objects.ts)
  *   <history>/hash/<index>.v1                                                 a member's hash of the state after an entry
- *   <history>/origin/<index>-<parent index>-<time>-<parent>.v2                empty: see OriginMarkerName
- *   <history>/quiet/<index>-<time>.v2                                         empty: see IdleMarkerName
+ *   <history>/origin/<index>-<parent index>-<time>-<parent>.v2                empty: see ParsedOriginMarkerName
+ *   <history>/quiet/<index>-<time>.v2                                         empty: see ParsedIdleMarkerName
  *
- * <history> is the id of the cluster, with ".2" for its second history. <trace> holds the fields of ObjectLineage.
+ * <history> is the id of the cluster, with ".2" for its second history. <trace> holds the fields of LineageAndKeyCount.
  * A cluster without a lineage omits it, and writes all objects in format 1, so that it can return to release 0.3. That release ignores
  * origin and quiet markers, but refuses an archive with any ".v2".
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
@@ -20,7 +20,7 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { wrongFormatError } from "../../engine/storage/refusal.ts";
 
-const ARCHIVE_FORMAT = 2;
+const ARCHIVE_FORMAT_VERSION = 2;
 
 export interface HistoryName {
   readonly clusterId: string;
@@ -29,7 +29,7 @@ export interface HistoryName {
 }
 
 /** The lineage (kv/state/lineage.ts) after the last entry of an object. */
-export interface ObjectLineage {
+export interface LineageAndKeyCount {
   /** The number of keys. Valid only if the object's revision is known. */
   readonly keys: number;
   /** The running checksum of the log after the object's last entry. */
@@ -39,11 +39,11 @@ export interface ObjectLineage {
 }
 
 /** Returns the lineage fields of an object name, as `trace`. Returns no field if the cluster records no lineage yet. */
-export function lineageField(
+export function lineageFieldForObjectName(
   keys: number,
   checksum: number,
   waypoint: number,
-): { readonly trace?: ObjectLineage } {
+): { readonly trace?: LineageAndKeyCount } {
   return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
 }
 
@@ -56,24 +56,24 @@ export interface ArchivePosition {
   readonly mayBeLater?: boolean;
 }
 
-export interface BaseObjectName extends ArchivePosition, HistoryName {
+export interface ParsedBaseSnapshotName extends ArchivePosition, HistoryName {
   readonly kind: "base";
   /** The checksums that identify the object's history; absent if the cluster records no lineage. */
-  readonly trace?: ObjectLineage;
+  readonly trace?: LineageAndKeyCount;
   /** Distinguishes several bases at the same index. */
   readonly checksum: string;
 }
 
 /** The name of a log object. `index`, `revision` and `timeMs` describe its last entry. */
-export interface LogObjectName extends ArchivePosition, HistoryName {
+export interface ParsedLogObjectName extends ArchivePosition, HistoryName {
   readonly kind: "log";
   /** The checksums that identify the object's history; absent if the cluster records no lineage. */
-  readonly trace?: ObjectLineage;
+  readonly trace?: LineageAndKeyCount;
   readonly firstIndex: LogIndex;
   readonly firstTimeMs: number;
 }
 
-export interface HashObjectName extends HistoryName {
+export interface ParsedStateHashName extends HistoryName {
   readonly kind: "hash";
   readonly index: LogIndex;
 }
@@ -87,7 +87,7 @@ interface MarkerFormat {
  * Returns the `format` field for a marker object's name: format 1 unless the cluster has a lineage (cluster version 4
  * or later).
  */
-export function markerFormat(hasLineage: boolean): MarkerFormat {
+export function formatVersionFieldForMarker(hasLineage: boolean): MarkerFormat {
   return hasLineage ? {} : { format: 1 };
 }
 
@@ -99,7 +99,7 @@ export function markerFormat(hasLineage: boolean): MarkerFormat {
  *
  * If `parentIndex` is 0, it records that this folder's cluster was still running after the one in `parent` had started.
  */
-export interface OriginMarkerName extends HistoryName, MarkerFormat {
+export interface ParsedOriginMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "origin";
   readonly index: LogIndex;
   readonly parent: string;
@@ -109,17 +109,18 @@ export interface OriginMarkerName extends HistoryName, MarkerFormat {
 }
 
 /** The name of an empty marker object, which records that the cluster had no write after entry `index` until `timeMs`. */
-export interface IdleMarkerName extends HistoryName, MarkerFormat {
+export interface ParsedIdleMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "quiet";
   readonly index: LogIndex;
   readonly timeMs: number;
 }
 
-export type MarkerName = OriginMarkerName | IdleMarkerName;
-export type ObjectName = BaseObjectName | LogObjectName | HashObjectName | MarkerName;
+export type ParsedMarkerName = ParsedOriginMarkerName | ParsedIdleMarkerName;
+export type ParsedObjectName =
+  ParsedBaseSnapshotName | ParsedLogObjectName | ParsedStateHashName | ParsedMarkerName;
 
 const OBJECT_NAME_PATTERN = /^([\w-]+)(?:\.([2-9]|[1-9]\d+))?\/([a-z]+)\/(\d{16}[^/]*)\.v(\d+)$/;
-const NAME_FIELD_PATTERNS: Readonly<Record<string, RegExp>> = {
+const OBJECT_NAME_PATTERNS: Readonly<Record<string, RegExp>> = {
   base1: /^\d{16}-\d+-\d+-[0-9a-f]+$/,
   base2: /^\d{16}-\d+-\d+-[0-9a-f]+(?:-\d+){3}$/,
   log1: /^\d{16}-\d{16}(?:-\d+){3}$/,
@@ -143,7 +144,7 @@ export function historyFolder({ clusterId, branch = 1 }: HistoryName): string {
   return clusterFolderName(clusterId) + (branch === 1 ? "" : `.${branch}`);
 }
 
-export function formatObjectName(object: ObjectName): string {
+export function formatObjectName(object: ParsedObjectName): string {
   const trace = "trace" in object ? object.trace : undefined;
   const fields = [
     ...objectNameFields(object),
@@ -152,12 +153,12 @@ export function formatObjectName(object: ObjectName): string {
   return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${objectFormatVersion(object)}`;
 }
 
-function objectFormatVersion(object: ObjectName): number {
-  if (object.kind === "origin" || object.kind === "quiet") return object.format ?? ARCHIVE_FORMAT;
-  return object.kind === "hash" || object.trace === undefined ? 1 : ARCHIVE_FORMAT;
+function objectFormatVersion(object: ParsedObjectName): number {
+  if (object.kind === "origin" || object.kind === "quiet") return object.format ?? ARCHIVE_FORMAT_VERSION;
+  return object.kind === "hash" || object.trace === undefined ? 1 : ARCHIVE_FORMAT_VERSION;
 }
 
-function objectNameFields(object: ObjectName): readonly (string | number)[] {
+function objectNameFields(object: ParsedObjectName): readonly (string | number)[] {
   const index = paddedIndex(object.index);
   if (object.kind === "hash") return [index];
   if (object.kind === "origin") return [index, object.parentIndex, object.timeMs, object.parent];
@@ -171,10 +172,11 @@ export function paddedIndex(index: LogIndex): string {
 }
 
 /** Returns null for a name that is no part of an archive. Throws NewerFormatError for an object of a later release. */
-export function parseObjectName(name: string): ObjectName | null {
+export function parseObjectName(name: string): ParsedObjectName | null {
   const [, folder = "", branch, kind = "", text = "", format = "0"] = OBJECT_NAME_PATTERN.exec(name) ?? [];
-  if (Number(format) > ARCHIVE_FORMAT) throw wrongFormatError(name, Number(format), ARCHIVE_FORMAT);
-  if (NAME_FIELD_PATTERNS[kind + format]?.test(text) !== true) return null;
+  if (Number(format) > ARCHIVE_FORMAT_VERSION)
+    throw wrongFormatError(name, Number(format), ARCHIVE_FORMAT_VERSION);
+  if (OBJECT_NAME_PATTERNS[kind + format]?.test(text) !== true) return null;
   const clusterId = folder.replaceAll(/_([0-9a-f]{4})/g, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
   );
@@ -182,13 +184,13 @@ export function parseObjectName(name: string): ObjectName | null {
   const [a = 0, b = 0, c = 0, d = 0, e = 0] = fields.map(Number);
   const history = { clusterId, ...(branch !== undefined && { branch: Number(branch) }) };
   if (kind === "hash") return { kind, ...history, index: a };
-  const note = { ...history, ...markerFormat(format !== "1"), index: a };
+  const note = { ...history, ...formatVersionFieldForMarker(format !== "1"), index: a };
   if (kind === "origin")
     return { kind, ...note, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
   if (kind === "quiet") return { kind, ...note, timeMs: b };
   const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
   if (checksum >= 2 ** 32) return null;
-  const common = { ...history, ...lineageField(keys, checksum, waypoint) };
+  const common = { ...history, ...lineageFieldForObjectName(keys, checksum, waypoint) };
   if (kind === "base")
     return { kind, ...common, index: a, revision: b, timeMs: c, checksum: fields[3] ?? "" };
   if (a > b) return null;

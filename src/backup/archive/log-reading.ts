@@ -1,11 +1,11 @@
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
-import { readLogObject, type ReadableStore } from "./archive-objects.ts";
+import { readLogObject, type ReadableObjectStore } from "./archive-objects.ts";
 import type { LogObject } from "./catalogue.ts";
 import { lineageChecksumAfter } from "../../engine/kv/state/lineage.ts";
 
 /** The names of the objects that have proved unusable, each with a message that says why. */
-export type DamagedObjects = Map<string, string>;
+export type DamageByObjectName = Map<string, string>;
 
 /** Prefetch limits. An agent writes several small objects a second, and a bucket takes tens of milliseconds for each. */
 const MAX_PREFETCH_OBJECTS = 32;
@@ -17,14 +17,14 @@ const MAX_PREFETCH_BYTES = 8 * 1024 * 1024;
  * first entry. A damaged object is added to `damaged`, and an overlapping object is used instead. Other store errors propagate.
  */
 export async function* archivedEntriesAfter(
-  store: ReadableStore,
+  store: ReadableObjectStore,
   logs: readonly LogObject[],
   index: LogIndex,
-  damaged: DamagedObjects,
+  damaged: DamageByObjectName,
   firstChecksum: number = 0,
 ): AsyncGenerator<readonly Entry[]> {
   let [reached, checksum] = [index, firstChecksum];
-  let chain = shortestLogChain(logs, reached, damaged);
+  let chain = fewestObjectsCoveringLogAfter(logs, reached, damaged);
   let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
   const canPrefetch = (): boolean =>
     ahead.length < MAX_PREFETCH_OBJECTS &&
@@ -44,12 +44,12 @@ export async function* archivedEntriesAfter(
     let entries: readonly Entry[];
     try {
       entries = await next.entries;
-      if (!logMayContinueLineage(next.log, entries, reached, checksum))
+      if (!isLogObjectConsistentWithLineage(next.log, entries, reached, checksum))
         throw new RaftKvError("corruption", `${store.location}/${next.log.name} continues another history`);
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
       damaged.set(next.log.name, error.message);
-      [chain, ahead] = [shortestLogChain(logs, reached, damaged), []];
+      [chain, ahead] = [fewestObjectsCoveringLogAfter(logs, reached, damaged), []];
       continue;
     }
     yield entries.slice(reached + 1 - next.log.firstIndex);
@@ -58,7 +58,7 @@ export async function* archivedEntriesAfter(
 }
 
 /** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. A `checksum` of 0 means unknown. */
-export function logMayContinueLineage(
+export function isLogObjectConsistentWithLineage(
   log: LogObject,
   entries: readonly Entry[],
   index: LogIndex,
@@ -71,10 +71,10 @@ export function logMayContinueLineage(
 }
 
 /** Yields the fewest objects that continue the log after `index`. */
-function* shortestLogChain(
+function* fewestObjectsCoveringLogAfter(
   logs: readonly LogObject[],
   index: LogIndex,
-  damaged: DamagedObjects,
+  damaged: DamageByObjectName,
 ): Generator<LogObject, undefined> {
   let reached = index;
   let best: LogObject | null = null;

@@ -1,18 +1,18 @@
 /** Computes how far an archive covers the idle time after its last write, from the agents' idle markers (rule K3). */
-import { listArchivedHistories, type ReadableStore } from "./archive-objects.ts";
+import { listArchivedHistories, type ReadableObjectStore } from "./archive-objects.ts";
 import type { ArchivedHistory } from "./catalogue.ts";
 import { lastKnownCommittedIndex } from "./choice.ts";
 
 /** Buckets are listed less often than directories, because a listing is billed like an upload. */
-const BUCKET_LIST_INTERVAL_MS = 30_000;
-const DIRECTORY_LIST_INTERVAL_MS = 3000;
+const S3_LISTING_INTERVAL_MS = 30_000;
+const DIRECTORY_LISTING_INTERVAL_MS = 3000;
 /** The time allowed for an agent to list the archive, query a member, and upload a marker that says the cluster is idle. */
 const MARKER_UPLOAD_GRACE_MS = 5000;
-const COVERAGE_POLL_INTERVAL_MS = 1000;
+const ARCHIVE_POLL_INTERVAL_MS = 1000;
 
 /** Returns how often an agent lists an archive. While the cluster is idle, the agent stores an idle marker after each listing. */
 export function listingIntervalMs(location: string): number {
-  return location.startsWith("s3://") ? BUCKET_LIST_INTERVAL_MS : DIRECTORY_LIST_INTERVAL_MS;
+  return location.startsWith("s3://") ? S3_LISTING_INTERVAL_MS : DIRECTORY_LISTING_INTERVAL_MS;
 }
 
 /** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
@@ -25,7 +25,7 @@ export function knownIdleUntilMs(history: ArchivedHistory, nowMs: number): numbe
     .reduce((most, { timeMs, modifiedMs = Infinity }) => Math.max(most, Math.min(timeMs, modifiedMs)), 0);
 }
 
-export interface CoverageWaitOptions {
+export interface WaitForArchiveOptions {
   readonly wallMs: () => number;
   readonly pause: (ms: number) => Promise<void>;
   /** Called once when the wait begins, with the longest time that it can take. */
@@ -34,9 +34,9 @@ export interface CoverageWaitOptions {
 
 /** Waits for a running agent to archive up to a recent `timeMs`. The wait can time out, so the caller must check the coverage. */
 export async function waitUntilArchiveCoversTime(
-  store: ReadableStore,
+  store: ReadableObjectStore,
   timeMs: number,
-  { wallMs, pause, onWaitStarted }: CoverageWaitOptions,
+  { wallMs, pause, onWaitStarted }: WaitForArchiveOptions,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + MARKER_UPLOAD_GRACE_MS;
   // Wait two listing intervals, because an agent skips its idle marker if a write arrives during a listing.
@@ -48,9 +48,9 @@ export async function waitUntilArchiveCoversTime(
     return endMs < timeMs && uploads.some(({ modifiedMs = 0 }) => Math.abs(nowMs - modifiedMs) < silenceMs);
   };
   const firstAgeMs = wallMs() - timeMs;
-  for (let ageMs = firstAgeMs; ageMs >= 0 && ageMs < maxWaitMs; ageMs += COVERAGE_POLL_INTERVAL_MS) {
+  for (let ageMs = firstAgeMs; ageMs >= 0 && ageMs < maxWaitMs; ageMs += ARCHIVE_POLL_INTERVAL_MS) {
     if (!(await listArchivedHistories(store)).some(isAwaited)) return;
     if (ageMs === firstAgeMs) await onWaitStarted(maxWaitMs - ageMs);
-    await pause(COVERAGE_POLL_INTERVAL_MS);
+    await pause(ARCHIVE_POLL_INTERVAL_MS);
   }
 }

@@ -1,6 +1,6 @@
 /** Restores a state from an archive: loads a base snapshot into a state machine, and applies the log entries after it. */
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
-import { reportLongWorkProgress } from "../../base/long-work.ts";
+import { reportBlockingWorkProgress } from "../../base/long-work.ts";
 import { programTooOldError } from "../../engine/kv/cluster-version.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -12,18 +12,18 @@ import type { Entry, Term } from "../../engine/raft/entry.ts";
 import { unusableFileError, withoutAdvice } from "../../engine/storage/refusal.ts";
 import type { SnapshotHeader } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
-import type { ReadableStore } from "./archive-objects.ts";
+import type { ReadableObjectStore } from "./archive-objects.ts";
 import { loadBase } from "./base-loading.ts";
-import type { BaseObject, LogObject } from "./catalogue.ts";
-import type { ArchivePoint } from "./choice.ts";
+import type { BaseSnapshotObject, LogObject } from "./catalogue.ts";
+import type { RestoreTargetPoint } from "./choice.ts";
 import type { ArchivePosition } from "./layout.ts";
-import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
+import { archivedEntriesAfter, type DamageByObjectName } from "./log-reading.ts";
 import { ScratchFile } from "./scratch-file.ts";
 import { truncateCommandAfterRevision } from "./step-cutting.ts";
 
 /** The store, the temporary directory and the callbacks that reading an archive needs. */
 export interface ArchiveReadContext {
-  readonly store: ReadableStore;
+  readonly store: ReadableObjectStore;
   /** The directory for the restored values. It needs free space for a base and the log after it. */
   readonly scratchDirectory: string;
   /**
@@ -45,11 +45,11 @@ export interface ArchiveReadContext {
  */
 export class ArchiveReplay implements AsyncDisposable {
   readonly machine = new KvStateMachine();
-  readonly base: BaseObject;
+  readonly base: BaseSnapshotObject;
   /** The compacted revision of the base snapshot. This replay can read every revision from here on. */
   readonly baseCompactedRevision: Revision;
   /** The last log index at which the replayed state matched a state hash from the cluster; 0 if there is none. */
-  hashVerifiedIndex = 0;
+  lastIndexVerifiedByHash = 0;
   readonly #readContext: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
   readonly #sharedScratchFile: ScratchFile;
@@ -57,18 +57,18 @@ export class ArchiveReplay implements AsyncDisposable {
   #term: Term;
   #configuration: Configuration;
   /**
-   * The compacted revision according to the replayed log. `uncompactedStore()` temporarily lowers the store's compacted
+   * The compacted revision according to the replayed log. `undoCompactionsAndGetStore()` temporarily lowers the store's compacted
    * revision, and `replayUpTo` restores it from this field.
    */
   #compactedRevision: Revision;
   /** The store's revision just before the most recent log entry was applied. */
   #revisionBeforeLastEntry: Revision = Infinity;
   /** The revisions before and after the takeover of a standby. */
-  #revisionsAroundTakeover: readonly [Revision, Revision] = [0, 0];
+  #revisionsBeforeAndAfterTakeover: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
     readContext: ArchiveReadContext,
-    base: BaseObject,
+    base: BaseSnapshotObject,
     content: SnapshotContent,
     file: ScratchFile,
     files: AsyncDisposable,
@@ -90,8 +90,8 @@ export class ArchiveReplay implements AsyncDisposable {
    */
   static async open(
     readContext: ArchiveReadContext,
-    base: BaseObject,
-    damaged: DamagedObjects,
+    base: BaseSnapshotObject,
+    damaged: DamageByObjectName,
   ): Promise<ArchiveReplay | null> {
     const path = `${readContext.store.location}/${base.name}`;
     await using files = new AsyncDisposableStack();
@@ -106,7 +106,7 @@ export class ArchiveReplay implements AsyncDisposable {
       const content = await loadBase(
         path,
         readContext.store.get(base.name),
-        { sharedFile: shared, createSegmentFile: createOwn },
+        { fileSharedBySegments: shared, createSegmentFile: createOwn },
         (bytes) =>
           reportProgress(
             readContext,
@@ -143,8 +143,8 @@ export class ArchiveReplay implements AsyncDisposable {
    */
   async replayUpTo(
     logs: readonly LogObject[],
-    point: ArchivePoint,
-    damaged: DamagedObjects,
+    point: RestoreTargetPoint,
+    damaged: DamageByObjectName,
   ): Promise<boolean> {
     if (this.#hasReachedRestorePoint(point)) return true;
     const { machine } = this;
@@ -188,7 +188,7 @@ export class ArchiveReplay implements AsyncDisposable {
    * have written that revision without the standby receiving it, so its data is unknown.
    */
   throwIfRevisionSkipped(revision: Revision): void {
-    const [before, after] = this.#revisionsAroundTakeover;
+    const [before, after] = this.#revisionsBeforeAndAfterTakeover;
     if (revision <= before || revision >= after) return;
     const why = `a takeover has skipped the revisions between ${before} and ${after}`;
     throw new RaftKvError(
@@ -201,7 +201,7 @@ export class ArchiveReplay implements AsyncDisposable {
    * Returns the store with the replayed compactions undone, so that older revisions can be read. This modifies the
    * replayed state: until the next `replayUpTo` restores the compactions, use it only to read keys and their history.
    */
-  uncompactedStore(): StoreReader {
+  undoCompactionsAndGetStore(): StoreReader {
     this.machine.store.compact(this.baseCompactedRevision);
     return this.machine.store;
   }
@@ -210,7 +210,7 @@ export class ArchiveReplay implements AsyncDisposable {
   computeStateHash(): string {
     const hashing = this.machine.startHashing();
     let hash: string | null = null;
-    while (hash === null) hash = hashing.step();
+    while (hash === null) hash = hashing.advanceAndGetHashIfDone();
     hashing.release();
     return hash;
   }
@@ -219,7 +219,7 @@ export class ArchiveReplay implements AsyncDisposable {
     await this.#scratchFileCleanup[Symbol.asyncDispose]();
   }
 
-  #hasReachedRestorePoint(point: ArchivePoint): boolean {
+  #hasReachedRestorePoint(point: RestoreTargetPoint): boolean {
     if (point.kind === "entry") return this.machine.appliedIndex >= point.index;
     return point.kind === "revision" && this.machine.revision >= point.revision;
   }
@@ -228,19 +228,19 @@ export class ArchiveReplay implements AsyncDisposable {
    * Applies a batch of changes that a standby copied from its source. The batch can be as large as the store, so values
    * are moved to disk along the way.
    */
-  #applyStandbyStep(index: number, command: Command): void {
+  #applyStandbyCommand(index: number, command: Command): void {
     const { machine } = this;
     const { isStandby } = machine.clusterInfo;
     for (let result = machine.beginApply(index, command); result === null; result = machine.resumeApply())
       this.#sharedScratchFile.spillFullChunks((machine.storeBeingLoaded ?? machine.store).segments);
     if (isStandby && !machine.clusterInfo.isStandby)
-      this.#revisionsAroundTakeover = [this.#revisionBeforeLastEntry, machine.revision];
+      this.#revisionsBeforeAndAfterTakeover = [this.#revisionBeforeLastEntry, machine.revision];
   }
 
   #apply({ index, term, payload }: Entry, command: Command | null): void {
     this.#revisionBeforeLastEntry = this.machine.revision;
     if (command === null) this.machine.skipNonCommandEntry(index);
-    else if (command.kind === "standby") this.#applyStandbyStep(index, command);
+    else if (command.kind === "standby") this.#applyStandbyCommand(index, command);
     else this.machine.apply(index, command);
     this.#term = term;
     this.#compactedRevision = this.machine.store.compactedRevision;
@@ -253,6 +253,6 @@ export class ArchiveReplay implements AsyncDisposable {
 }
 
 function reportProgress({ onProgress }: ArchiveReadContext, text: string): void {
-  reportLongWorkProgress();
+  reportBlockingWorkProgress();
   onProgress?.(text);
 }

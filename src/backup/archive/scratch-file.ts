@@ -3,18 +3,18 @@ import { readSync, writeSync } from "node:fs";
 import { open, rename, rm } from "node:fs/promises";
 import { describeError, errnoOf, RaftKvError } from "../../base/errors.ts";
 import type { SegmentSet } from "../../engine/kv/store/segment-set.ts";
-import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
+import type { BufferedAppendFile, BackingFileReader } from "../../engine/kv/store/spool.ts";
 import { SEGMENT_PARTS } from "../../engine/kv/store/value-segment.ts";
-import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
+import type { ReadableFile } from "../../engine/storage/fs/file-system.ts";
 
 /** Maps a contiguous range of a segment's bytes to its location in the scratch file. */
-interface Extent {
+interface ExtentStart {
   readonly segmentOffset: number;
   readonly fileOffset: number;
 }
 
 /** The file operations that `ScratchFile` needs. The simulator implements them in memory. */
-export interface ScratchHandle extends Pick<ReadFile, "readInto" | "close"> {
+export interface ScratchHandle extends Pick<ReadableFile, "readInto" | "close"> {
   append(bytes: Uint8Array): void;
   sync(): Promise<void>;
   rename(path: string): Promise<void>;
@@ -25,11 +25,11 @@ export interface ScratchHandle extends Pick<ReadFile, "readInto" | "close"> {
  * unlinked right after it is opened, so that a killed process leaves no secrets behind. Methods fail with RaftKvError
  * "diskFull" or "io".
  */
-export class ScratchFile implements ReadFile {
+export class ScratchFile implements ReadableFile {
   size = 0;
   readonly #directory: string;
   readonly #file: ScratchHandle;
-  readonly #extentsBySpool = new Map<Spool, Extent[]>();
+  readonly #extentsByBufferedFile = new Map<BufferedAppendFile, ExtentStart[]>();
 
   constructor(directory: string, file: ScratchHandle) {
     this.#directory = directory;
@@ -69,7 +69,7 @@ export class ScratchFile implements ReadFile {
    * Starts to sync a finished file that was created with `keepsName`. Returns a function that awaits the sync and
    * renames the file.
    */
-  startSyncForRename(): (path: string) => Promise<boolean> {
+  startSyncAndPrepareRename(): (path: string) => Promise<boolean> {
     const synced = this.#file.sync().then(
       () => null,
       (error: unknown) => scratchFileError(this.#directory, error),
@@ -88,10 +88,10 @@ export class ScratchFile implements ReadFile {
   /** Moves the full chunks of the segments out of memory. */
   spillFullChunks(segments: SegmentSet): void {
     for (const spool of segments
-      .takeUnwritten()
+      .claimSegmentsToFlush()
       .flatMap((segment) => SEGMENT_PARTS.map((part) => segment[part]))) {
-      const extents = this.#extentsBySpool.get(spool) ?? [];
-      this.#extentsBySpool.set(spool, extents);
+      const extents = this.#extentsByBufferedFile.get(spool) ?? [];
+      this.#extentsByBufferedFile.set(spool, extents);
       spool.file ??= this.#createExtentReader(extents);
       for (const bytes of spool.unwrittenBuffers(0)) {
         extents.push({ segmentOffset: spool.writtenBytes, fileOffset: this.size });
@@ -118,7 +118,7 @@ export class ScratchFile implements ReadFile {
     await this.#file.close();
   }
 
-  #createExtentReader(extents: readonly Extent[]): SpoolFile {
+  #createExtentReader(extents: readonly ExtentStart[]): BackingFileReader {
     const damaged = (): never => {
       throw scratchFileError(this.#directory, "it does not have what was written");
     };
@@ -139,11 +139,11 @@ export class ScratchFile implements ReadFile {
 }
 
 /** Returns the array index of the last extent that begins before the segment offset `end`. */
-function lastExtentIndexBefore(extents: readonly Extent[], end: number): number {
+function lastExtentIndexBefore(extents: readonly ExtentStart[], end: number): number {
   let [low, high] = [0, extents.length];
   while (low < high) {
     const middle = (low + high) >>> 1;
-    if ((extents[middle] as Extent).segmentOffset < end) low = middle + 1;
+    if ((extents[middle] as ExtentStart).segmentOffset < end) low = middle + 1;
     else high = middle;
   }
   return low - 1;

@@ -2,12 +2,12 @@
  * Lets a restore stop in the middle of a standby's log entry. One such entry can carry many revisions of the source
  * cluster, and each of them must be restorable (K1 in RULES.md).
  */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { decodeStepItems } from "../../engine/kv/standby/items.ts";
-import { stepContinuesHistory, visitStepItems } from "../../engine/kv/standby/apply-step.ts";
+import { decodeCopiedVersionsAndLeases } from "../../engine/kv/standby/items.ts";
+import { stepContinuesHistory, visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
 import { runAllSteps } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
@@ -19,20 +19,26 @@ export function truncateCommandAfterRevision(
 ): Command | null {
   if (command?.kind !== "standby" || command.step.action !== "apply") return null;
   const { step } = command;
-  if (runAllSteps(visitStepItems(store, step, (item) => "id" in item || item.modRevision <= revision)))
+  if (
+    runAllSteps(
+      visitCopiedVersionsAndLeases(store, step, (item) => "id" in item || item.modRevision <= revision),
+    )
+  )
     return null;
   // Do not truncate a command that the archived cluster refused. The truncated command might be valid, and the replay
   // would then apply changes that the cluster never applied.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !runAllSteps(stepContinuesHistory(store, step))) return null;
-  const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));
+  const parts = Array.from({ length: step.parts }, (_, at) =>
+    requireDefined(store.staged.read(at), "it is staged"),
+  );
   const items = changesUpToRevision(revision, Buffer.concat([...parts, step.items]));
   return { ...command, step: { ...step, items, parts: 0, users: "" } };
 }
 
 function changesUpToRevision(revision: Revision, items: Buffer): Buffer {
   const cursor = new MessageCursor(items);
-  for (const item of decodeStepItems(items)) {
+  for (const item of decodeCopiedVersionsAndLeases(items)) {
     if ("key" in item && item.modRevision > revision) break;
     cursor.nextTag();
     cursor.readMessage();

@@ -1,23 +1,23 @@
 /** The agent's test restore: restores one base and the log after it, and compares the state with a member's hash (rule K6). */
 import { RaftKvError } from "../../base/errors.ts";
-import { readArchivedHistory, type ReadableStore } from "./archive-objects.ts";
+import { readArchivedHistory, type ReadableObjectStore } from "./archive-objects.ts";
 import { replayTo } from "./archived-state.ts";
 import { parseObjectName } from "./layout.ts";
-import type { DamagedObjects } from "./log-reading.ts";
+import type { DamageByObjectName } from "./log-reading.ts";
 import type { ArchiveReadContext } from "./replay.ts";
 
 /**
  * Restores the base `baseName` and the log after it. Resolves to null on success, or to a message that says what is
  * wrong with the archive. Rejects with RaftKvError if the test itself could not run.
  */
-export async function testRestoreArchive(
+export async function findDamageByTestRestore(
   readContext: ArchiveReadContext,
   baseName: string,
 ): Promise<string | null> {
   const base = parseObjectName(baseName);
   if (base?.kind !== "base")
     throw new RaftKvError("invalidArgument", `${baseName} is not the name of a base`);
-  const store: ReadableStore = {
+  const store: ReadableObjectStore = {
     location: readContext.store.location,
     get: (name) => readContext.store.get(name),
     list: async (prefix) =>
@@ -28,7 +28,7 @@ export async function testRestoreArchive(
   const history = await readArchivedHistory(store, base.clusterId, base.branch);
   const index = history.spans[0]?.last.index;
   if (index === undefined) return `${baseName} is missing`;
-  const damaged: DamagedObjects = new Map();
+  const damaged: DamageByObjectName = new Map();
   try {
     await using replay = await replayTo(
       { ...readContext, store },
@@ -36,7 +36,7 @@ export async function testRestoreArchive(
       { kind: "entry", index },
       damaged,
     );
-    return replay.hashVerifiedIndex > 0
+    return replay.lastIndexVerifiedByHash > 0
       ? null
       : ([...damaged.values()].at(-1) ?? "it has no hash of the restored state");
   } catch (error) {

@@ -7,25 +7,25 @@
  * always carries the leader's real time.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
-import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
+import { commandTimestampMs } from "../../engine/kv/commands/command-codec.ts";
 import {
   isImpossibleTime,
   skewAdjustedTimestampMs,
-  TimeSearch,
-  type CandidatePositions,
+  PointInTimeSearch,
+  type PossibleRevisionsOrIndexes,
 } from "../../engine/kv/history/time-search.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
-import type { ReadableStore } from "./archive-objects.ts";
+import type { ReadableObjectStore } from "./archive-objects.ts";
 import {
   lastIdleMarkerIndex,
   type ArchiveObject,
   type ArchivedHistory,
   type RestorableSpan,
 } from "./catalogue.ts";
-import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
+import { archivedEntriesAfter, type DamageByObjectName } from "./log-reading.ts";
 
 /** A sentinel for `firstTimeMs` in a log object's name: the clocks were set back within the object. */
-const CLOCK_SET_BACK_SENTINEL = 1;
+const FIRST_TIME_IF_CLOCK_SET_BACK = 1;
 
 /**
  * Computes the first and last timestamp that go into a log object's name, from the `times` of the object's content. A
@@ -38,14 +38,14 @@ export function timesForLogObjectName(
   const known = times.filter((each) => each > 0);
   const timeMs = knownMs || known.reduce((a, b) => skewAdjustedTimestampMs(a, b), 0);
   return {
-    firstTimeMs: hasBackwardJump(known) ? CLOCK_SET_BACK_SENTINEL : Math.min(known[0] ?? 0, timeMs),
+    firstTimeMs: hasBackwardJump(known) ? FIRST_TIME_IF_CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs),
     timeMs,
   };
 }
 
 /** Returns 0 for an entry without a time. */
 export function timeOfEntry({ payload }: Entry): number {
-  return payload.kind === "command" ? timeOfCommand(payload.command) : 0;
+  return payload.kind === "command" ? commandTimestampMs(payload.command) : 0;
 }
 
 /** Returns the times in the names of objects, in the order of the log. */
@@ -71,7 +71,7 @@ export function hasClockJumps({ objects }: Pick<ArchivedHistory, "objects">, now
   const times = objectTimestamps(objects);
   return (
     hasBackwardJump(times) ||
-    times.some((each) => each === CLOCK_SET_BACK_SENTINEL || isImpossibleTime(each, nowMs))
+    times.some((each) => each === FIRST_TIME_IF_CLOCK_SET_BACK || isImpossibleTime(each, nowMs))
   );
 }
 
@@ -84,16 +84,16 @@ export function logDurationSinceBaseMs({ bases, logs }: RestorableSpan): number 
   const later = logs.filter((log) => log.index > index);
   const times = later
     .flatMap((log) => [log.firstIndex > index ? log.firstTimeMs : (bases.at(-1)?.timeMs ?? 0), log.timeMs])
-    .filter((each) => each > CLOCK_SET_BACK_SENTINEL);
+    .filter((each) => each > FIRST_TIME_IF_CLOCK_SET_BACK);
   return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
 }
 
 /** Returns whether the archived cluster may have been running at `timeMs`, judging by the timestamps in object names. */
 export function mayHaveBeenRunningAt({ objects }: ArchivedHistory, timeMs: number, nowMs: number): boolean {
-  const [search, times] = [new TimeSearch(timeMs), objectTimestamps(objects)];
-  for (const [at, each] of times.entries()) search.add(at + 1, each);
-  const { first, isCertain } = search.result(nowMs);
-  return !isCertain || times.at(-1) === timeMs || (first > 0 && first < times.length);
+  const [search, times] = [new PointInTimeSearch(timeMs), objectTimestamps(objects)];
+  for (const [at, each] of times.entries()) search.addTimestamp(at + 1, each);
+  const { first, isUnambiguous } = search.result(nowMs);
+  return !isUnambiguous || times.at(-1) === timeMs || (first > 0 && first < times.length);
 }
 
 /**
@@ -103,15 +103,15 @@ export function mayHaveBeenRunningAt({ objects }: ArchivedHistory, timeMs: numbe
  * In the result, `first` is 0 if `timeMs` precedes the archive, and `endMs` is the time of the last entry read.
  */
 export async function findIndexRangeAtTime(
-  store: ReadableStore,
+  store: ReadableObjectStore,
   cluster: ArchivedHistory,
   timeMs: number,
   nowMs: number,
-  damaged: DamagedObjects,
-): Promise<(CandidatePositions & { readonly endMs: number }) | null> {
+  damaged: DamageByObjectName,
+): Promise<(PossibleRevisionsOrIndexes & { readonly endMs: number }) | null> {
   if (!hasClockJumps(cluster, nowMs) && !(await hasClockJumpWithinObject(store, cluster, timeMs)))
     return null;
-  const search = new TimeSearch(timeMs);
+  const search = new PointInTimeSearch(timeMs);
   /** The gaps in the archived log. Each gap lies between the entry at index `after` and the base snapshot at index `base`. */
   const gaps: { readonly after: number; readonly base: number }[] = [];
   let [reached, reachedMs] = [-1, 0];
@@ -121,11 +121,11 @@ export async function findIndexRangeAtTime(
       gaps.push({ after: reached, base: base.index });
       reached = base.index;
       reachedMs = base.timeMs;
-      search.add(reached, reachedMs);
+      search.addTimestamp(reached, reachedMs);
       for await (const entries of archivedEntriesAfter(store, logs, reached, damaged)) {
         for (const entry of entries) {
           const entryMs = timeOfEntry(entry);
-          search.add(
+          search.addTimestamp(
             (reached = entry.index),
             entryMs && (reachedMs = skewAdjustedTimestampMs(reachedMs, entryMs)),
           );
@@ -133,8 +133,8 @@ export async function findIndexRangeAtTime(
       }
     }
   }
-  const { first, last, isCertain } = search.result(nowMs);
-  if (isCertain && first === 0) return { first, last, isCertain, endMs: reachedMs };
+  const { first, last, isUnambiguous } = search.result(nowMs);
+  if (isUnambiguous && first === 0) return { first, last, isUnambiguous, endMs: reachedMs };
   const isCutShort =
     last === reached &&
     reached < Math.max(cluster.objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(cluster.notes));
@@ -143,7 +143,7 @@ export async function findIndexRangeAtTime(
     first: Math.max(first, gaps[0]?.base ?? 0),
     last: Math.max(last, gap?.base ?? 0),
     endMs: reachedMs,
-    isCertain: isCertain && !isCutShort && gap === undefined,
+    isUnambiguous: isUnambiguous && !isCutShort && gap === undefined,
   };
 }
 
@@ -152,7 +152,7 @@ export async function findIndexRangeAtTime(
  * such jumps in object names.
  */
 async function hasClockJumpWithinObject(
-  store: ReadableStore,
+  store: ReadableObjectStore,
   { spans }: ArchivedHistory,
   timeMs: number,
 ): Promise<boolean> {

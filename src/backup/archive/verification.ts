@@ -4,23 +4,23 @@
  */
 import { isCorruptionError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { readArchivedHistory, readHash, readLogObject } from "./archive-objects.ts";
+import { readArchivedHistory, readStateHash, readLogObject } from "./archive-objects.ts";
 import { withoutDamagedObjects } from "./archived-state.ts";
-import type { ArchivedHistory, HashObject, LogObject } from "./catalogue.ts";
+import type { ArchivedHistory, StateHashObject, LogObject } from "./catalogue.ts";
 import { archivePositionText } from "./coverage-text.ts";
 import type { ArchivePosition } from "./layout.ts";
-import type { DamagedObjects } from "./log-reading.ts";
+import type { DamageByObjectName } from "./log-reading.ts";
 import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
-import { markForksDamaged } from "./forks.ts";
+import { markDamagedFromLogDivergence } from "./forks.ts";
 
-export interface Verification {
+export interface ArchiveVerificationResult {
   /** The archived history without its damaged objects, which is the part that can still be restored. */
   readonly undamagedHistory: ArchivedHistory;
   /** One line for each object that is damaged, and for each state that differs from the cluster's. */
   readonly problems: readonly string[];
   /** The number of restored states whose hash matched the hash that the cluster had computed. */
-  readonly hashMatchCount: number;
-  readonly lastHashMatch: ArchivePosition | null;
+  readonly hashVerifiedStateCount: number;
+  readonly lastPositionVerifiedByHash: ArchivePosition | null;
   /** The last restorable state, or null if nothing can be restored. */
   readonly lastRestoredState: (ArchivePosition & { readonly keys: number; readonly hash: string }) | null;
 }
@@ -32,31 +32,31 @@ export interface Verification {
 export async function verifyArchivedHistory(
   reading: ArchiveReadContext,
   listed: ArchivedHistory,
-): Promise<Verification> {
+): Promise<ArchiveVerificationResult> {
   // An object can look damaged merely because a backup agent has merged it into a larger one and deleted it. In that
   // case, verify again with a new listing.
   for (let cluster = listed, attempt = 1; ; attempt++) {
     const verifier = new Verifier(reading, cluster);
     const verification = await verifier.run();
-    if (verifier.damaged.size === 0 || attempt === MAX_VERIFICATION_ATTEMPTS) return verification;
+    if (verifier.damagedObjects.size === 0 || attempt === MAX_VERIFICATION_ATTEMPTS) return verification;
     cluster = await readArchivedHistory(reading.store, cluster.clusterId, cluster.branch);
     const names = new Set(cluster.objects.map(({ name }) => name));
-    if (verifier.damaged.keys().every((name) => names.has(name))) return verification;
+    if (verifier.damagedObjects.keys().every((name) => names.has(name))) return verification;
   }
 }
 
 const MAX_VERIFICATION_ATTEMPTS = 3;
 
 class Verifier {
-  readonly damaged: DamagedObjects = new Map();
+  readonly damagedObjects: DamageByObjectName = new Map();
   readonly #readContext: ArchiveReadContext;
   readonly #history: ArchivedHistory;
   readonly #logObjects: readonly LogObject[];
   /** The objects that were read to their end. */
   readonly #fullyReadObjects = new Set<string>();
   readonly #hashMismatches: string[] = [];
-  readonly #hashMatches: ArchivePosition[] = [];
-  #lastRestoredState: Verification["lastRestoredState"] = null;
+  readonly #positionsVerifiedByHash: ArchivePosition[] = [];
+  #lastRestoredState: ArchiveVerificationResult["lastRestoredState"] = null;
 
   constructor(reading: ArchiveReadContext, cluster: ArchivedHistory) {
     const { store } = reading;
@@ -75,16 +75,16 @@ class Verifier {
       .toSorted((a, b) => a.firstIndex - b.firstIndex);
   }
 
-  async run(): Promise<Verification> {
-    await markForksDamaged(this.#readContext.store, this.#history, this.damaged);
-    const bases = withoutDamagedObjects(this.#history, this.damaged).objects.filter(
+  async run(): Promise<ArchiveVerificationResult> {
+    await markDamagedFromLogDivergence(this.#readContext.store, this.#history, this.damagedObjects);
+    const bases = withoutDamagedObjects(this.#history, this.damagedObjects).objects.filter(
       (each) => each.kind === "base",
     );
     let replay: ArchiveReplay | null = null;
     try {
       for (const base of bases) {
         if (replay !== null) await this.#replayUpTo(replay, base.index);
-        const next = await ArchiveReplay.open(this.#readContext, base, this.damaged);
+        const next = await ArchiveReplay.open(this.#readContext, base, this.damagedObjects);
         if (next === null) continue;
         const former: ArchiveReplay | null = replay;
         replay = next;
@@ -98,10 +98,10 @@ class Verifier {
     }
     await this.#verifyUnreadObjects();
     return {
-      undamagedHistory: withoutDamagedObjects(this.#history, this.damaged),
-      problems: [...new Set(this.damaged.values()), ...this.#hashMismatches],
-      hashMatchCount: this.#hashMatches.length,
-      lastHashMatch: this.#hashMatches.at(-1) ?? null,
+      undamagedHistory: withoutDamagedObjects(this.#history, this.damagedObjects),
+      problems: [...new Set(this.damagedObjects.values()), ...this.#hashMismatches],
+      hashVerifiedStateCount: this.#positionsVerifiedByHash.length,
+      lastPositionVerifiedByHash: this.#positionsVerifiedByHash.at(-1) ?? null,
       lastRestoredState: this.#lastRestoredState,
     };
   }
@@ -112,17 +112,20 @@ class Verifier {
    */
   async #replayUpTo(replay: ArchiveReplay, index: LogIndex): Promise<void> {
     const from = replay.appliedPosition.index;
-    const span = withoutDamagedObjects(this.#history, this.damaged).spans.findLast(
+    const span = withoutDamagedObjects(this.#history, this.damagedObjects).spans.findLast(
       ({ first }) => first.index <= from,
     );
     const end = Math.min(index, span?.last.index ?? from);
     const stored = this.#history.objects.findLast(
-      (each): each is HashObject => each.kind === "hash" && each.index >= from && each.index <= end,
+      (each): each is StateHashObject => each.kind === "hash" && each.index >= from && each.index <= end,
     );
     const reach = (to: LogIndex): Promise<boolean> =>
-      replay.replayUpTo(this.#logObjects, { kind: "entry", index: to }, this.damaged);
+      replay.replayUpTo(this.#logObjects, { kind: "entry", index: to }, this.damagedObjects);
     if (stored !== undefined && !this.#fullyReadObjects.has(stored.name) && (await reach(stored.index))) {
-      const hash = await this.#readOrRecordDamage(stored.name, readHash(this.#readContext.store, stored));
+      const hash = await this.#readOrRecordDamage(
+        stored.name,
+        readStateHash(this.#readContext.store, stored),
+      );
       if (hash !== null)
         this.#compareStateHash(
           { ...replay.appliedPosition, hash: replay.computeStateHash() },
@@ -144,7 +147,7 @@ class Verifier {
     name: string,
   ): void {
     const mark = { index, revision, timeMs };
-    if (hash === expected) return void this.#hashMatches.push(mark);
+    if (hash === expected) return void this.#positionsVerifiedByHash.push(mark);
     const path = `${this.#readContext.store.location}/${name}`;
     this.#hashMismatches.push(
       `the state at ${archivePositionText(mark)} has the hash ${hash}, but ${path} has ${expected}`,
@@ -155,12 +158,16 @@ class Verifier {
   async #verifyUnreadObjects(): Promise<void> {
     const { store, onProgress } = this.#readContext;
     for (const object of this.#history.objects) {
-      if (object.kind === "base" || this.#fullyReadObjects.has(object.name) || this.damaged.has(object.name))
+      if (
+        object.kind === "base" ||
+        this.#fullyReadObjects.has(object.name) ||
+        this.damagedObjects.has(object.name)
+      )
         continue;
       onProgress?.(`reading ${object.name}`);
       await this.#readOrRecordDamage<unknown>(
         object.name,
-        object.kind === "log" ? readLogObject(store, object) : readHash(store, object),
+        object.kind === "log" ? readLogObject(store, object) : readStateHash(store, object),
       );
     }
   }
@@ -170,7 +177,7 @@ class Verifier {
       return await reading;
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
-      this.damaged.set(name, error.message);
+      this.damagedObjects.set(name, error.message);
       return null;
     }
   }

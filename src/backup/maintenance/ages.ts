@@ -12,7 +12,7 @@ import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
  * An interval between two consecutive objects that exceeds the retention period is suspected to be a clock jump. With
  * this many such intervals, the cluster is assumed to write rarely instead.
  */
-const MIN_LONG_GAPS_TO_TRUST_CLOCK = 4;
+const MIN_TIME_JUMPS_TO_ASSUME_IDLE = 4;
 
 /** The wall clock, which may be wrong, and a monotonic clock. */
 export interface AgentClocks {
@@ -21,11 +21,11 @@ export interface AgentClocks {
 }
 
 type TimestampGetter = (object: ArchiveObject) => number;
-type MinAgePredicate = (object: ArchiveObject, ageMs: number) => boolean;
+type IsObjectAgeAtLeast = (object: ArchiveObject, ageMs: number) => boolean;
 
 export interface AgePredicates {
   readonly isPastRetention: (object: ArchiveObject) => boolean;
-  readonly hasBeenStoredFor: MinAgePredicate;
+  readonly hasBeenStoredAtLeastMs: IsObjectAgeAtLeast;
 }
 
 export class ObjectAges {
@@ -35,12 +35,12 @@ export class ObjectAges {
    * Maps each fact that the last maintenance run observed, such as an object's existence, to the monotonic time when it
    * was first seen.
    */
-  #firstObservedAtMs = new Map<string, number>();
+  #firstObservedAtMsByFact = new Map<string, number>();
   /**
    * Added to the monotonic clock to get the wall-clock time by which ages are judged. If the wall clock jumps ahead,
    * this offset follows only after the jump has lasted for a whole retention period.
    */
-  #wallClockOffsetMs = Infinity;
+  #monotonicToWallOffsetMs = Infinity;
 
   constructor(clocks: AgentClocks, keepMs: number) {
     this.#clocks = clocks;
@@ -48,7 +48,7 @@ export class ObjectAges {
   }
 
   /** Returns the age predicates for one maintenance round. */
-  beginRound(
+  beginMaintenanceRound(
     own: ArchivedHistory,
     clusters: readonly ArchivedHistory[],
     writtenMs: TimestampGetter,
@@ -56,21 +56,21 @@ export class ObjectAges {
     const [keepMs, steadyMs, earlier] = [
       this.#retentionMs,
       this.#clocks.monotonicMs(),
-      this.#firstObservedAtMs,
+      this.#firstObservedAtMsByFact,
     ];
-    this.#firstObservedAtMs = new Map();
+    this.#firstObservedAtMsByFact = new Map();
     const heldMs = (fact: string): number => {
       const sinceMs = earlier.get(fact) ?? steadyMs;
-      this.#firstObservedAtMs.set(fact, sinceMs);
+      this.#firstObservedAtMsByFact.set(fact, sinceMs);
       return steadyMs - sinceMs;
     };
     const offsetMs = this.#clocks.wallMs() - steadyMs;
     if (
-      offsetMs <= this.#wallClockOffsetMs + CLOCK_SKEW_TOLERANCE_MS ||
-      heldMs(`ahead of ${this.#wallClockOffsetMs}`) >= keepMs
+      offsetMs <= this.#monotonicToWallOffsetMs + CLOCK_SKEW_TOLERANCE_MS ||
+      heldMs(`ahead of ${this.#monotonicToWallOffsetMs}`) >= keepMs
     )
-      this.#wallClockOffsetMs = offsetMs;
-    const wallMs = steadyMs + this.#wallClockOffsetMs;
+      this.#monotonicToWallOffsetMs = offsetMs;
+    const wallMs = steadyMs + this.#monotonicToWallOffsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
     // If the disk is full, the agent may not have stored any object in its own folder yet. Then take the latest
     // timestamp from the other folders.
@@ -80,7 +80,7 @@ export class ObjectAges {
      * Returns a test of an object's age by the storage's or the cluster's clock. That clock's current time is estimated
      * as its latest timestamp in the archive, plus the time since the agent first saw that timestamp.
      */
-    const byClock = (name: string, timeOf: TimestampGetter): MinAgePredicate => {
+    const byClock = (name: string, timeOf: TimestampGetter): IsObjectAgeAtLeast => {
       // For an object with a timestamp in the future, count the age from when this process first saw it.
       const future = new Map(
         all
@@ -103,7 +103,7 @@ export class ObjectAges {
     );
     for (const each of all) if (heldMs(each.name) >= keepMs) outlived.add(each);
     return {
-      hasBeenStoredFor: isStoredFor,
+      hasBeenStoredAtLeastMs: isStoredFor,
       isPastRetention: (each) =>
         outlived.has(each) && isStoredFor(each, keepMs) && isCommittedFor(each, keepMs),
     };
@@ -115,7 +115,7 @@ export class ObjectAges {
  * consecutive objects, from that object to the newest one.
  *
  * A long interval could be a clock jump. So intervals of `keepMs` or more are not added, and neither is the longest
- * remaining interval. MIN_LONG_GAPS_TO_TRUST_CLOCK makes an exception for clusters that write rarely.
+ * remaining interval. MIN_TIME_JUMPS_TO_ASSUME_IDLE makes an exception for clusters that write rarely.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],
@@ -130,7 +130,7 @@ function objectsPastRetention(
     if (Math.abs(stepMs) >= keepMs) longSteps += Math.sign(stepMs);
     else [ageMs, longestMs] = [ageMs + stepMs, Math.max(longestMs, stepMs)];
     laterMs = timeMs;
-    return ageMs - longestMs >= keepMs || longSteps >= MIN_LONG_GAPS_TO_TRUST_CLOCK;
+    return ageMs - longestMs >= keepMs || longSteps >= MIN_TIME_JUMPS_TO_ASSUME_IDLE;
   });
 }
 

@@ -15,13 +15,13 @@ import {
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ObjectAges, type AgentClocks } from "./ages.ts";
 import { expiredObjects, supersededIdleMarkers } from "./expiry.ts";
-import { redundantLogObjects, mergeLogs, type MergeContext } from "./merging.ts";
+import { redundantLogObjects, mergeLogs, type LogMergeContext } from "./merging.ts";
 import { ObjectIntegrityChecker } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { markForksDamaged } from "../archive/forks.ts";
+import { markDamagedFromLogDivergence } from "../archive/forks.ts";
 
 /** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
-const MERGE_SOURCE_RETENTION_MS = 10 * 60_000;
+const KEEP_ORIGINALS_AFTER_MERGE_MS = 10 * 60_000;
 const MAX_CONCURRENT_DELETES = 8;
 /** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
 const MAX_CONSECUTIVE_DELETE_FAILURES = 64;
@@ -43,8 +43,8 @@ export interface ArchiveMaintenanceOptions {
 
 export class ArchiveMaintenance {
   readonly #options: Required<ArchiveMaintenanceOptions>;
-  readonly #mergeContext: MergeContext;
-  readonly #ages: ObjectAges;
+  readonly #contextForMergingLogs: LogMergeContext;
+  readonly #objectAges: ObjectAges;
   #consecutiveDeleteFailures = 0;
 
   constructor(options: ArchiveMaintenanceOptions) {
@@ -54,17 +54,17 @@ export class ArchiveMaintenance {
       ...options,
     };
     const { store, log, clock, retentionMs } = this.#options;
-    this.#ages = new ObjectAges(clock, retentionMs);
-    this.#mergeContext = {
+    this.#objectAges = new ObjectAges(clock, retentionMs);
+    this.#contextForMergingLogs = {
       store,
       integrityChecker: new ObjectIntegrityChecker(store, log),
-      fullLogObjectNames: new Set(),
+      namesOfLogsAtSizeLimit: new Set(),
     };
   }
 
   /** The number of damaged or unreadable objects found so far. */
   get faultyObjectCount(): number {
-    return this.#mergeContext.integrityChecker.faultyObjectNames.size;
+    return this.#contextForMergingLogs.integrityChecker.damagedOrUnreadableObjects.size;
   }
 
   /**
@@ -82,17 +82,22 @@ export class ArchiveMaintenance {
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    const { isPastRetention, hasBeenStoredFor } = this.#ages.beginRound(own, [own, ...others], writtenMs);
+    const { isPastRetention, hasBeenStoredAtLeastMs } = this.#objectAges.beginMaintenanceRound(
+      own,
+      [own, ...others],
+      writtenMs,
+    );
 
-    const { integrityChecker } = this.#mergeContext;
-    [integrityChecker.firstStoreError, this.#consecutiveDeleteFailures] = [null, 0];
+    const { integrityChecker } = this.#contextForMergingLogs;
+    [integrityChecker.firstObjectStoreError, this.#consecutiveDeleteFailures] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isPastRetention));
     // Delete nothing from a folder that mixes two diverged logs. The base snapshot that would remain holds the data of
     // only one log, so the other log's data would be lost. Also skip folders whose log has a gap, because a gap can
     // hide a divergence.
     const unforked: ArchivedHistory[] = [];
     for (const each of silent)
-      if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);
+      if (each.spans.length <= 1 && (await markDamagedFromLogDivergence(store, each, new Map())))
+        unforked.push(each);
     const expired = new Set(await expiredObjects(own, unforked, isPastRetention, integrityChecker));
     const isRemoved = await this.#deleteExpired(expired);
     if (expired.size > 0 && isRemoved) {
@@ -102,13 +107,13 @@ export class ArchiveMaintenance {
 
     const rest = { ...own, objects: own.objects.filter((each) => !expired.has(each)) };
     const isSettled = (each: ArchiveObject): boolean =>
-      hasBeenStoredFor(each, Math.min(MERGE_SOURCE_RETENTION_MS, retentionMs));
+      hasBeenStoredAtLeastMs(each, Math.min(KEEP_ORIGINALS_AFTER_MERGE_MS, retentionMs));
     for await (const group of redundantLogObjects(integrityChecker, rest, isSettled))
       if (!(await this.#delete(group)) && this.#consecutiveDeleteFailures >= MAX_CONSECUTIVE_DELETE_FAILURES)
         break;
     await this.#delete(supersededIdleMarkers(own, this.#options.clock.wallMs()));
-    if (merges) await mergeLogs(this.#mergeContext, rest);
-    if (integrityChecker.firstStoreError !== null) throw integrityChecker.firstStoreError;
+    if (merges) await mergeLogs(this.#contextForMergingLogs, rest);
+    if (integrityChecker.firstObjectStoreError !== null) throw integrityChecker.firstObjectStoreError;
     return own.spans.at(-1)?.last.index ?? 0;
   }
 
@@ -131,11 +136,11 @@ export class ArchiveMaintenance {
     const remove = async ({ name }: ListedObject): Promise<void> => {
       try {
         await this.#options.store.delete(name);
-        this.#mergeContext.fullLogObjectNames.delete(name);
+        this.#contextForMergingLogs.namesOfLogsAtSizeLimit.delete(name);
         [deleted, this.#consecutiveDeleteFailures] = [deleted + 1, 0];
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        this.#mergeContext.integrityChecker.firstStoreError ??= error;
+        this.#contextForMergingLogs.integrityChecker.firstObjectStoreError ??= error;
         this.#consecutiveDeleteFailures += 1;
       }
     };

@@ -6,11 +6,16 @@
  * Example: with --keep 7d and bases that are 12, 8 and 4 days old, the 8-day base is the anchor. The 12-day base and
  * the log up to the anchor expire.
  */
-import type { ArchiveObject, BaseObject, ArchivedHistory, ListedObject } from "../archive/catalogue.ts";
+import type {
+  ArchiveObject,
+  BaseSnapshotObject,
+  ArchivedHistory,
+  ListedObject,
+} from "../archive/catalogue.ts";
 import type { ObjectIntegrityChecker } from "./object-checks.ts";
 
 /** Returns whether an object is older than the retention period by the clocks of the agent, the storage and the cluster. */
-type RetentionPredicate = (object: ArchiveObject) => boolean;
+type IsPastRetention = (object: ArchiveObject) => boolean;
 
 /**
  * Resolves to the expired objects in `own` and `others`. The last state of each cluster never expires, because a
@@ -19,7 +24,7 @@ type RetentionPredicate = (object: ArchiveObject) => boolean;
 export async function expiredObjects(
   own: ArchivedHistory,
   others: readonly ArchivedHistory[],
-  isOld: RetentionPredicate,
+  isOld: IsPastRetention,
   checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredObjectsInHistory(own, isOld, checks)];
@@ -40,7 +45,7 @@ export function supersededIdleMarkers({ notes }: ArchivedHistory, nowMs: number)
 
 async function expiredObjectsInHistory(
   cluster: ArchivedHistory,
-  isOld: RetentionPredicate,
+  isOld: IsPastRetention,
   checks: ObjectIntegrityChecker,
 ): Promise<readonly ArchiveObject[]> {
   const bases = cluster.spans.flatMap((span) => span.bases);
@@ -55,6 +60,9 @@ async function expiredObjectsInHistory(
  * Returns the objects that the base snapshot `anchor` makes redundant. Other snapshots at the same index stay, because
  * two agents could otherwise each delete the one that the other keeps.
  */
-function objectsSupersededByBase(anchor: BaseObject, { objects }: ArchivedHistory): readonly ArchiveObject[] {
+function objectsSupersededByBase(
+  anchor: BaseSnapshotObject,
+  { objects }: ArchivedHistory,
+): readonly ArchiveObject[] {
   return objects.filter(({ kind, index }) => (kind === "log" ? index <= anchor.index : index < anchor.index));
 }

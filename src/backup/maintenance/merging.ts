@@ -6,16 +6,16 @@
  * entry count and then by name, and an object is deleted only if higher-ranked objects replace it. The highest-ranked
  * intact copy of each entry always survives.
  */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { binarySearchFirst } from "../../base/bisect.ts";
 import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
-import { MAX_LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
+import { MAX_LOG_OBJECT_BYTES, writeLogObject } from "../archive/archive-objects.ts";
 import type { ArchivedHistory, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
 import { timesForLogObjectName, objectTimestamps } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectIntegrityChecker } from "./object-checks.ts";
-import { logMayContinueLineage } from "../archive/log-reading.ts";
+import { isLogObjectConsistentWithLineage } from "../archive/log-reading.ts";
 
 /** Only objects below this stored size are merged. */
 const MAX_MERGE_SOURCE_BYTES = 2 * 1024 * 1024;
@@ -24,19 +24,19 @@ const MAX_MERGED_BYTES = MAX_LOG_OBJECT_BYTES / 2;
 const MIN_OBJECTS_PER_MERGE = 8;
 const MAX_CONCURRENT_READS = 4;
 
-export interface MergeContext {
+export interface LogMergeContext {
   readonly store: ObjectStore;
   readonly integrityChecker: ObjectIntegrityChecker;
   /**
    * The names of log objects that have reached the uncompressed size limit. They are not merged again, however small
    * they are after compression.
    */
-  readonly fullLogObjectNames: Set<string>;
+  readonly namesOfLogsAtSizeLimit: Set<string>;
 }
 
 /** Writes the merged objects that are due. Store errors propagate. */
-export async function mergeLogs(merging: MergeContext, cluster: ArchivedHistory): Promise<void> {
-  for (const run of sequencesToMerge(merging, cluster)) {
+export async function mergeLogs(merging: LogMergeContext, cluster: ArchivedHistory): Promise<void> {
+  for (const run of groupAdjacentSmallLogObjects(merging, cluster)) {
     let merged = new MergedLog();
     for (let at = 0; at < run.length; at += MAX_CONCURRENT_READS) {
       const logs = run.slice(at, at + MAX_CONCURRENT_READS);
@@ -56,7 +56,7 @@ export async function mergeLogs(merging: MergeContext, cluster: ArchivedHistory)
 }
 
 class MergedLog {
-  readonly #sources: LogObject[] = [];
+  readonly #inputLogObjects: LogObject[] = [];
   readonly #entries: Entry[] = [];
   #totalEntryBytes = 0;
 
@@ -71,35 +71,38 @@ class MergedLog {
    * previous object. Objects with and without running checksums are never merged together.
    */
   isContinuedBy(log: LogObject, entries: readonly Entry[]): boolean {
-    const last = this.#sources.at(-1);
+    const last = this.#inputLogObjects.at(-1);
     if (last === undefined) return true;
     return (
       (last.trace === undefined) === (log.trace === undefined) &&
-      logMayContinueLineage(log, entries, last.index, last.trace?.checksum)
+      isLogObjectConsistentWithLineage(log, entries, last.index, last.trace?.checksum)
     );
   }
 
   add(source: LogObject, entries: readonly Entry[]): void {
     const reached = this.#entries.at(-1)?.index ?? 0;
-    this.#sources.push(source);
+    this.#inputLogObjects.push(source);
     for (const entry of entries.filter(({ index }) => index > reached)) {
       this.#entries.push(entry);
       this.#totalEntryBytes += entryByteLength(entry);
     }
   }
 
-  async write({ store, integrityChecker, fullLogObjectNames }: MergeContext, isFull: boolean): Promise<void> {
-    const last = this.#sources.at(-1);
+  async write(
+    { store, integrityChecker, namesOfLogsAtSizeLimit }: LogMergeContext,
+    isFull: boolean,
+  ): Promise<void> {
+    const last = this.#inputLogObjects.at(-1);
     if (last === undefined) return;
     let { name } = last;
-    if (this.#sources.length > 1) {
-      const { firstTimeMs, timeMs } = timesForLogObjectName(objectTimestamps(this.#sources));
+    if (this.#inputLogObjects.length > 1) {
+      const { firstTimeMs, timeMs } = timesForLogObjectName(objectTimestamps(this.#inputLogObjects));
       name = formatObjectName(
-        await writeLog(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
+        await writeLogObject(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );
-      integrityChecker.clearDamage(name);
+      integrityChecker.unmarkAsDamaged(name);
     }
-    if (isFull) fullLogObjectNames.add(name);
+    if (isFull) namesOfLogsAtSizeLimit.add(name);
   }
 }
 
@@ -107,17 +110,17 @@ class MergedLog {
  * Groups the small log objects into sequences whose entries have no gap. A sequence ends at a base snapshot, so that
  * the log before that snapshot can expire separately from the log after it.
  */
-function sequencesToMerge(
-  { integrityChecker, fullLogObjectNames }: MergeContext,
+function groupAdjacentSmallLogObjects(
+  { integrityChecker, namesOfLogsAtSizeLimit }: LogMergeContext,
   cluster: ArchivedHistory,
 ): readonly (readonly LogObject[])[] {
   const bases = cluster.objects.filter(({ kind }) => kind === "base");
   const runs: LogObject[][] = [];
   let open: LogObject[] = [];
-  for (const log of fewestCoveringLogs(
+  for (const log of fewestLogsCoveringAllEntries(
     sortedLogObjects(cluster).filter((each) => !integrityChecker.isDamaged(each)),
   )) {
-    const isSmall = log.size < MAX_MERGE_SOURCE_BYTES && !fullLogObjectNames.has(log.name);
+    const isSmall = log.size < MAX_MERGE_SOURCE_BYTES && !namesOfLogsAtSizeLimit.has(log.name);
     const previous = open.at(-1);
     const follows =
       previous !== undefined &&
@@ -149,14 +152,14 @@ export async function* redundantLogObjects(
   isSettled: (log: LogObject) => boolean,
 ): AsyncGenerator<readonly LogObject[]> {
   const logs = sortedLogObjects(cluster);
-  const kept = fewestCoveringLogs(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
+  const kept = fewestLogsCoveringAllEntries(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
   const covered = logs.flatMap((log) => {
     const covers = findCoveringLogObjects(log, kept);
     return covers === null ? [] : [{ log, covers }];
   });
   for (const group of Map.groupBy(covered, ({ covers }) => covers.map(({ name }) => name).join()).values()) {
     let replaced = group.map(({ log }) => log);
-    for (const cover of defined(group[0], "a group has a member").covers) {
+    for (const cover of requireDefined(group[0], "a group has a member").covers) {
       const entries = await checks.tryReadEntries(cover);
       replaced = entries === null ? [] : logsWithMatchingLineage(replaced, cover, entries);
     }
@@ -179,7 +182,7 @@ function logsWithMatchingLineage(
     .filter((log) => {
       if (log.index > cover.index || log.trace === undefined) return true;
       const between = entries.slice(log.index + 1 - cover.firstIndex, later.index + 1 - cover.firstIndex);
-      const isSame = logMayContinueLineage(
+      const isSame = isLogObjectConsistentWithLineage(
         { ...later, firstIndex: log.index + 1 },
         between,
         log.index,
@@ -200,14 +203,14 @@ function findCoveringLogObjects(log: LogObject, kept: readonly LogObject[]): rea
   for (let reached = log.firstIndex - 1; reached < log.index; at += 1) {
     const cover = kept[at];
     if (cover === undefined || cover.firstIndex > reached + 1 || cover.index <= reached) return null;
-    if (!isBetterCoverThan(cover, log)) return null;
+    if (!hasMoreEntriesOrWinsTie(cover, log)) return null;
     covers.push(cover);
     reached = cover.index;
   }
   return covers;
 }
 
-function isBetterCoverThan(a: LogObject, b: LogObject): boolean {
+function hasMoreEntriesOrWinsTie(a: LogObject, b: LogObject): boolean {
   const moreEntries = a.index - a.firstIndex - (b.index - b.firstIndex);
   return moreEntries === 0 ? a.name > b.name : moreEntries > 0;
 }
@@ -215,11 +218,11 @@ function isBetterCoverThan(a: LogObject, b: LogObject): boolean {
 /** Returns the log objects sorted by first index. Among equal first indexes, the object with more entries comes first. */
 function sortedLogObjects({ objects }: ArchivedHistory): readonly LogObject[] {
   const logs = objects.filter((each) => each.kind === "log");
-  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (isBetterCoverThan(a, b) ? -1 : 1));
+  return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (hasMoreEntriesOrWinsTie(a, b) ? -1 : 1));
 }
 
 /** Returns the smallest subset of `logs` that still contains all their entries, in log order. */
-function fewestCoveringLogs(logs: readonly LogObject[]): readonly LogObject[] {
+function fewestLogsCoveringAllEntries(logs: readonly LogObject[]): readonly LogObject[] {
   const chosen: LogObject[] = [];
   for (const log of logs) {
     if (log.index <= (chosen.at(-1)?.index ?? 0)) continue;

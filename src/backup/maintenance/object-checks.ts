@@ -2,16 +2,16 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import { readLogObject } from "../archive/archive-objects.ts";
-import type { BaseObject, ListedObject, LogObject } from "../archive/catalogue.ts";
+import type { BaseSnapshotObject, ListedObject, LogObject } from "../archive/catalogue.ts";
 import { MissingObjectError, type ObjectStore } from "../objects/object-store.ts";
 import { MissingArchiveKeyError } from "../objects/encryption.ts";
 
 /** Verifies that a replacement object is intact before maintenance deletes the originals. Remembers damaged objects. */
 export class ObjectIntegrityChecker {
   /** The names of the objects that were damaged or unreadable. */
-  readonly faultyObjectNames = new Set<string>();
+  readonly damagedOrUnreadableObjects = new Set<string>();
   /** The first store error of this maintenance round, or null. The failed operation is retried in the next round. */
-  firstStoreError: RaftKvError | null = null;
+  firstObjectStoreError: RaftKvError | null = null;
   readonly #store: ObjectStore;
   readonly #log: Logger;
   readonly #damagedObjectNames = new Set<string>();
@@ -26,25 +26,25 @@ export class ObjectIntegrityChecker {
   }
 
   /** Clears the damage mark of an object that was rewritten. */
-  clearDamage(name: string): void {
+  unmarkAsDamaged(name: string): void {
     this.#damagedObjectNames.delete(name);
   }
 
   /** Resolves to null if the object is damaged, unreadable or gone. */
   tryReadEntries(log: LogObject): Promise<readonly Entry[] | null> {
-    return this.#readOrRecordFault(log, () => readLogObject(this.#store, log));
+    return this.#tryReadObject(log, () => readLogObject(this.#store, log));
   }
 
-  async isIntact(base: BaseObject): Promise<boolean> {
+  async isIntact(base: BaseSnapshotObject): Promise<boolean> {
     const readToEnd = async (): Promise<number> => {
       let bytes = 0;
       for await (const chunk of this.#store.get(base.name)) bytes += chunk.length;
       return bytes;
     };
-    return (await this.#readOrRecordFault(base, readToEnd)) !== null;
+    return (await this.#tryReadObject(base, readToEnd)) !== null;
   }
 
-  async #readOrRecordFault<T>(object: ListedObject, read: () => Promise<T>): Promise<T | null> {
+  async #tryReadObject<T>(object: ListedObject, read: () => Promise<T>): Promise<T | null> {
     if (this.isDamaged(object)) return null;
     try {
       return await read();
@@ -52,9 +52,9 @@ export class ObjectIntegrityChecker {
       // A missing object is not damage: another agent removed it after the listing.
       if (error instanceof MissingObjectError) return null;
       if (!(error instanceof RaftKvError)) throw error;
-      this.faultyObjectNames.add(object.name);
+      this.damagedOrUnreadableObjects.add(object.name);
       if (error.code !== "corruption") {
-        if (!(error instanceof MissingArchiveKeyError)) this.firstStoreError ??= error;
+        if (!(error instanceof MissingArchiveKeyError)) this.firstObjectStoreError ??= error;
         return null;
       }
       this.#damagedObjectNames.add(object.name);

@@ -15,7 +15,7 @@ import {
 } from "../../base/errors.ts";
 import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { MountGuard, type MountTableReader } from "./mount-guard.ts";
+import { UnmountDetector, type MountTableReader } from "./mount-guard.ts";
 import {
   assertObjectName,
   isObjectName,
@@ -33,8 +33,8 @@ const READ_CHUNK_BYTES = 1024 * 1024;
  * A temporary upload file that has not grown for this long is removed, whichever machine wrote it. If its writer is
  * still running, that `put` fails.
  */
-const DRAFT_ABANDONED_AFTER_MS = 3_600_000;
-const DRAFT_CLEANUP_INTERVAL_MS = 600_000;
+const TEMP_FILE_ABANDONED_AFTER_MS = 3_600_000;
+const TEMP_FILE_CLEANUP_INTERVAL_MS = 600_000;
 
 /** Matches a cluster's folder in the archive, and the paths inside it, if the cluster has a generated id. */
 const HISTORY_PATH_PATTERN = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
@@ -50,16 +50,16 @@ const ERROR_CODE_BY_ERRNO: Readonly<Record<string, ErrorCode>> = {
  * The temporary upload files that this process is writing. The pid in a file's name does not prove that this process
  * wrote it, because the process gets the same pid again when its container restarts.
  */
-const openDrafts = new Set<string>();
+const tempFilesBeingWritten = new Set<string>();
 
 export class DirectoryStore implements ObjectStore {
   readonly location: string;
   readonly #fs: FileSystem;
   readonly #root: string;
-  readonly #draftsDirectory: string;
-  #mountGuard: MountGuard;
+  readonly #tempFileDirectory: string;
+  #unmountDetector: UnmountDetector;
   #acceptedVolumeGeneration = 0;
-  #nextDraftCleanupAtMs = 0;
+  #nextTempFileCleanupAtMs = 0;
   /** The directory of the last write. Its parents are already synced, so the next write there need not sync them again. */
   #lastSyncedDirectory = "";
 
@@ -68,8 +68,8 @@ export class DirectoryStore implements ObjectStore {
     this.location = directory;
     this.#fs = fs;
     this.#root = resolve(directory);
-    this.#draftsDirectory = join(this.#root, ".drafts");
-    this.#mountGuard = new MountGuard(this.#root, mountTable);
+    this.#tempFileDirectory = join(this.#root, ".drafts");
+    this.#unmountDetector = new UnmountDetector(this.#root, mountTable);
   }
 
   /**
@@ -77,39 +77,39 @@ export class DirectoryStore implements ObjectStore {
    * record the volume too.
    */
   recordMountedVolume(): Promise<void> {
-    return this.#withStoreErrors("open", "", () => this.#mountGuard.requireStillMounted());
+    return this.#runAndTranslateErrors("open", "", () => this.#unmountDetector.requireStillMounted());
   }
 
   acceptVolume(): void {
-    this.#acceptedVolumeGeneration = this.#mountGuard.volumeGeneration;
+    this.#acceptedVolumeGeneration = this.#unmountDetector.volumeGeneration;
   }
 
   newHandle(): DirectoryStore {
     const handle = new DirectoryStore(this.#fs, this.location);
-    handle.#mountGuard = this.#mountGuard;
+    handle.#unmountDetector = this.#unmountDetector;
     return handle;
   }
 
   async put(name: string, content: ObjectContent): Promise<void> {
     const path = this.#pathOf(name);
     const draftName = `${hostname()}-${process.pid}-${randomBytes(6).toString("hex")}`;
-    openDrafts.add(draftName);
+    tempFilesBeingWritten.add(draftName);
     let draft: DraftFile | null = null;
     try {
-      await this.#withMountCheck("write", name, () => this.#prepareDraftsDirectory());
-      draft = await DraftFile.create(this.#fs, join(this.#draftsDirectory, draftName));
+      await this.#withMountCheck("write", name, () => this.#prepareTempFileDirectory());
+      draft = await DraftFile.create(this.#fs, join(this.#tempFileDirectory, draftName));
       const { path: draftPath } = draft;
-      await this.#withStoreErrors("write", name, () => makePrivate(draftPath));
+      await this.#runAndTranslateErrors("write", name, () => makePrivate(draftPath));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
         await draft.append(chunk);
       await draft.finish();
-      await this.#withMountCheck("write", name, () => this.#renameDraftIntoPlace(draftPath, path));
+      await this.#withMountCheck("write", name, () => this.#renameTempFileIntoPlace(draftPath, path));
     } catch (error) {
       await draft?.abandon().catch(() => {});
-      await this.#withStoreErrors("write", name, () => this.#mountGuard.requireStillMounted());
+      await this.#runAndTranslateErrors("write", name, () => this.#unmountDetector.requireStillMounted());
       throw error;
     } finally {
-      openDrafts.delete(draftName);
+      tempFilesBeingWritten.delete(draftName);
     }
   }
 
@@ -120,10 +120,10 @@ export class DirectoryStore implements ObjectStore {
       cleanup.use(await open(path, "r").catch(nullIfAbsent)),
     );
     if (file === null) throw new MissingObjectError(this, name);
-    const { size } = await this.#withStoreErrors("read", name, () => file.stat());
+    const { size } = await this.#runAndTranslateErrors("read", name, () => file.stat());
     for (let position = 0; position < size;) {
       const chunk = Buffer.allocUnsafe(Math.min(READ_CHUNK_BYTES, size - position));
-      const { bytesRead } = await this.#withStoreErrors("read", name, () =>
+      const { bytesRead } = await this.#runAndTranslateErrors("read", name, () =>
         file.read(chunk, 0, chunk.length, position),
       );
       if (bytesRead === 0) return;
@@ -172,21 +172,21 @@ export class DirectoryStore implements ObjectStore {
     return (await Promise.all(found)).flat();
   }
 
-  async #prepareDraftsDirectory(): Promise<void> {
-    const created = await mkdir(this.#draftsDirectory, { recursive: true, mode: 0o700 });
-    if (created !== undefined) await this.#syncParents(this.#draftsDirectory, dirname(created));
-    if (performance.now() < this.#nextDraftCleanupAtMs) return;
-    this.#nextDraftCleanupAtMs = performance.now() + DRAFT_CLEANUP_INTERVAL_MS;
-    for (const name of await readdir(this.#draftsDirectory)) {
-      const path = join(this.#draftsDirectory, name);
+  async #prepareTempFileDirectory(): Promise<void> {
+    const created = await mkdir(this.#tempFileDirectory, { recursive: true, mode: 0o700 });
+    if (created !== undefined) await this.#syncParents(this.#tempFileDirectory, dirname(created));
+    if (performance.now() < this.#nextTempFileCleanupAtMs) return;
+    this.#nextTempFileCleanupAtMs = performance.now() + TEMP_FILE_CLEANUP_INTERVAL_MS;
+    for (const name of await readdir(this.#tempFileDirectory)) {
+      const path = join(this.#tempFileDirectory, name);
       const file = await stat(path).catch(nullIfAbsent);
-      if (file === null || openDrafts.has(name)) continue;
-      if (hasDeadWriter(name) || Date.now() - file.mtimeMs > DRAFT_ABANDONED_AFTER_MS)
+      if (file === null || tempFilesBeingWritten.has(name)) continue;
+      if (hasDeadWriter(name) || Date.now() - file.mtimeMs > TEMP_FILE_ABANDONED_AFTER_MS)
         await rm(path).catch(() => {});
     }
   }
 
-  async #renameDraftIntoPlace(draft: string, path: string): Promise<void> {
+  async #renameTempFileIntoPlace(draft: string, path: string): Promise<void> {
     const directory = dirname(path);
     for (let attempt = 1; ; attempt += 1) {
       try {
@@ -213,17 +213,17 @@ export class DirectoryStore implements ObjectStore {
 
   /** Runs `action` between two mount checks. After an unmount, the empty mount point would look like missing objects. */
   #withMountCheck<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
-    return this.#withStoreErrors(verb, name, async () => {
-      await this.#mountGuard.requireStillMounted();
-      if (this.#mountGuard.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
+    return this.#runAndTranslateErrors(verb, name, async () => {
+      await this.#unmountDetector.requireStillMounted();
+      if (this.#unmountDetector.volumeGeneration !== this.#acceptedVolumeGeneration && name !== "")
         throw new ArchiveVolumeChangedError(this);
       const result = await action();
-      await this.#mountGuard.requireStillMounted();
+      await this.#unmountDetector.requireStillMounted();
       return result;
     });
   }
 
-  async #withStoreErrors<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
+  async #runAndTranslateErrors<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     try {
       return await action();
     } catch (cause) {

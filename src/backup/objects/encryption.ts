@@ -9,7 +9,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import { decodeTextFile } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 
-const AGE_SIGNATURE = "age-encryption.org/v1\n";
+const AGE_FILE_MAGIC = "age-encryption.org/v1\n";
 /**
  * The name of an extra stanza in the age header, which lists the fingerprints of the keys. It distinguishes a damaged
  * header from a wrong key. Other programs ignore it.
@@ -35,31 +35,31 @@ export class MissingArchiveKeyError extends RaftKvError {
  * The age keys from one key file. An object is encrypted to all of the keys, and any one can decrypt it. The keys are
  * in private fields so that they cannot end up in a log.
  */
-export class ArchiveKey {
+export class ArchiveEncryptionKey {
   readonly file: string;
   /** Maps each secret key to its public key. */
-  #identities: ReadonlyMap<string, string>;
-  #recipients: readonly string[];
+  #publicKeysBySecretKey: ReadonlyMap<string, string>;
+  #recipientPublicKeys: readonly string[];
 
   private constructor(file: string, identities: ReadonlyMap<string, string>, recipients: readonly string[]) {
     this.file = file;
-    this.#identities = identities;
-    this.#recipients = recipients;
+    this.#publicKeysBySecretKey = identities;
+    this.#recipientPublicKeys = recipients;
   }
 
   /** Reads a key file as age-keygen writes it. Rejects with RaftKvError, whose message never includes the file's content. */
-  static async read(file: string): Promise<ArchiveKey> {
+  static async read(file: string): Promise<ArchiveEncryptionKey> {
     if (/AGE-SECRET-KEY-/i.test(file) && /[a-z\d]{58}/i.test(file)) {
       throw new RaftKvError("invalidArgument", "give the name of a file with the key, not the key itself");
     }
-    const bytes = await readKeyFile(file);
-    return ArchiveKey.parse(file, decodeTextFile(bytes));
+    const bytes = await readEncryptionKeyFile(file);
+    return ArchiveEncryptionKey.parse(file, decodeTextFile(bytes));
   }
 
-  static async parse(file: string, text: string): Promise<ArchiveKey> {
+  static async parse(file: string, text: string): Promise<ArchiveEncryptionKey> {
     const refusal = (why: string): RaftKvError =>
       new RaftKvError("invalidArgument", `the key file ${file} ${why}`);
-    if (text.startsWith(AGE_SIGNATURE) || text.includes("BEGIN AGE ENCRYPTED FILE")) {
+    if (text.startsWith(AGE_FILE_MAGIC) || text.includes("BEGIN AGE ENCRYPTED FILE")) {
       throw refusal('is itself encrypted: decrypt it with "age -d"');
     }
     const { Encrypter, identityToRecipient } = await import("age-encryption");
@@ -82,16 +82,19 @@ export class ArchiveKey {
     }
     if (identities.size === 0) throw refusal("has no secret key, which begins with AGE-SECRET-KEY-");
     if (recipients.size > MAX_KEYS_PER_KEY_FILE) throw refusal(`has more than ${MAX_KEYS_PER_KEY_FILE} keys`);
-    return new ArchiveKey(file, identities, [...recipients]);
+    return new ArchiveEncryptionKey(file, identities, [...recipients]);
   }
 
   /** Rereads the key file, unless it is a pipe or is gone. Resolves to the keys in key file format. Rejects like `read`. */
   async reloadAndSerialize(): Promise<string> {
     if ((await stat(this.file).catch(() => null))?.isFile() === true) {
-      const present = await ArchiveKey.read(this.file);
-      [this.#identities, this.#recipients] = [present.#identities, present.#recipients];
+      const present = await ArchiveEncryptionKey.read(this.file);
+      [this.#publicKeysBySecretKey, this.#recipientPublicKeys] = [
+        present.#publicKeysBySecretKey,
+        present.#recipientPublicKeys,
+      ];
     }
-    return [...this.#identities.keys(), ...this.#recipients].join("\n");
+    return [...this.#publicKeysBySecretKey.keys(), ...this.#recipientPublicKeys].join("\n");
   }
 
   /** Returns the header and the nonce of a new age file, and its file key. */
@@ -99,12 +102,17 @@ export class ArchiveKey {
     const { Encrypter, Stanza } = await import("age-encryption");
     const encrypter = new Encrypter();
     let fileKey: Uint8Array = new Uint8Array();
-    for (const recipient of this.#recipients) encrypter.addRecipient(recipient);
+    for (const recipient of this.#recipientPublicKeys) encrypter.addRecipient(recipient);
     // A dummy recipient captures the file key, which the library exposes in no other way.
     encrypter.addRecipient({
       wrapFileKey: (key) => {
         fileKey = key;
-        return [new Stanza([FINGERPRINTS_STANZA, ...this.#recipients.map(fingerprintOf)], new Uint8Array())];
+        return [
+          new Stanza(
+            [FINGERPRINTS_STANZA, ...this.#recipientPublicKeys.map(fingerprintOf)],
+            new Uint8Array(),
+          ),
+        ];
       },
     });
     const emptyFile = await encrypter.encrypt(new Uint8Array());
@@ -112,9 +120,9 @@ export class ArchiveKey {
   }
 
   /** Returns whether the fingerprints in an age header are exactly those of this key file. */
-  matchesHeaderKeys(header: string): boolean {
+  matchesFingerprintsInHeader(header: string): boolean {
     const named = new RegExp(`\n-> ${FINGERPRINTS_STANZA} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
-    return named.toSorted().join() === this.#recipients.map(fingerprintOf).toSorted().join();
+    return named.toSorted().join() === this.#recipientPublicKeys.map(fingerprintOf).toSorted().join();
   }
 
   /**
@@ -124,13 +132,13 @@ export class ArchiveKey {
   async decryptFileKey(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
     const decrypter = new (await import("age-encryption")).Decrypter();
     let isUnmatched = false;
-    for (const identity of this.#identities.keys()) decrypter.addIdentity(identity);
+    for (const identity of this.#publicKeysBySecretKey.keys()) decrypter.addIdentity(identity);
     // This dummy identity is tried last, so it runs only if no real key fits. It looks for the fingerprints of the real
     // keys in the header. If it finds one, that key should have worked, so the header was altered.
     decrypter.addIdentity({
       unwrapFileKey: (stanzas) => {
         const named = stanzas.find(({ args }) => args[0] === FINGERPRINTS_STANZA)?.args ?? [];
-        isUnmatched = ![...this.#identities.values()].some((recipient) =>
+        isUnmatched = ![...this.#publicKeysBySecretKey.values()].some((recipient) =>
           named.includes(fingerprintOf(recipient)),
         );
         return null;
@@ -144,7 +152,7 @@ function fingerprintOf(recipient: string): string {
   return hash("sha256", recipient).slice(0, 16);
 }
 
-async function readKeyFile(file: string): Promise<Buffer> {
+async function readEncryptionKeyFile(file: string): Promise<Buffer> {
   try {
     if ((await stat(file)).size <= MAX_KEY_FILE_BYTES) return await readFile(file);
   } catch (cause) {
@@ -154,29 +162,29 @@ async function readKeyFile(file: string): Promise<Buffer> {
 }
 
 export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
-  return (await reader.peek(AGE_SIGNATURE.length)).toString("latin1") === AGE_SIGNATURE;
+  return (await reader.peek(AGE_FILE_MAGIC.length)).toString("latin1") === AGE_FILE_MAGIC;
 }
 
 /**
  * Resolves to whether the object's encryption differs from `key`. Rejects with MissingArchiveKeyError if it is encrypted and `key`
  * is null.
  */
-export async function hasDifferentEncryptionKeys(
-  key: ArchiveKey | null,
+export async function objectEncryptionDiffersFrom(
+  key: ArchiveEncryptionKey | null,
   reader: ChunkReader,
   path: string,
 ): Promise<boolean> {
   if (!(await isEncrypted(reader))) return key !== null;
-  if (key === null) throw missingKeyError(path);
-  return !key.matchesHeaderKeys((await reader.peek(MAX_HEADER_BYTES)).toString("latin1"));
+  if (key === null) throw missingEncryptionKeyError(path);
+  return !key.matchesFingerprintsInHeader((await reader.peek(MAX_HEADER_BYTES)).toString("latin1"));
 }
 
-function missingKeyError(path: string): MissingArchiveKeyError {
+function missingEncryptionKeyError(path: string): MissingArchiveKeyError {
   return new MissingArchiveKeyError(`${path} is encrypted: give its key with --archive-key FILE`);
 }
 
 export async function* encryptStream(
-  key: ArchiveKey,
+  key: ArchiveEncryptionKey,
   content: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
@@ -189,11 +197,11 @@ export async function* encryptStream(
 
 /** Yields the content of an age file. `path` is for errors. */
 export async function* decryptStream(
-  key: ArchiveKey | null,
+  key: ArchiveEncryptionKey | null,
   reader: ChunkReader,
   path: string,
 ): AsyncGenerator<Uint8Array> {
-  if (key === null) throw missingKeyError(path);
+  if (key === null) throw missingEncryptionKeyError(path);
   const refuse = (): never => {
     throw new RaftKvError("corruption", `${path} is truncated or altered: it cannot be decrypted`);
   };

@@ -16,19 +16,19 @@ import {
   decryptStream,
   encryptStream,
   isEncrypted,
-  type ArchiveKey,
-  hasDifferentEncryptionKeys,
+  type ArchiveEncryptionKey,
+  objectEncryptionDiffersFrom,
   MissingArchiveKeyError,
 } from "./encryption.ts";
 import type { ObjectContent, ObjectStore, ObjectInfo } from "./object-store.ts";
 
-const SKIPPABLE_MAGIC = 0x184d2a5b;
-const FRAME_HEADER_BYTES = 8;
-const SIGNATURE = "RKVO";
+const ZSTD_SKIPPABLE_FRAME_MAGIC = 0x184d2a5b;
+const ZSTD_SKIPPABLE_HEADER_BYTES = 8;
+const ENVELOPE_MAGIC = "RKVO";
 const VERSION = 1;
 const MAX_ENVELOPE_HEADER_BYTES = 2048;
 const LENGTH_FIELDS_BYTES = 8;
-const BLOCK_HEADER_BYTES = FRAME_HEADER_BYTES + LENGTH_FIELDS_BYTES + 32;
+const BLOCK_HEADER_BYTES = ZSTD_SKIPPABLE_HEADER_BYTES + LENGTH_FIELDS_BYTES + 32;
 const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
 /** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
@@ -47,8 +47,8 @@ export class EnvelopeStore implements ObjectStore {
   readonly location: string;
   readonly hasEncryptionKey: boolean;
   readonly #store: ObjectStore;
-  readonly #key: ArchiveKey | null;
-  readonly #maxSyncCompressionBytes: number;
+  readonly #encryptionKey: ArchiveEncryptionKey | null;
+  readonly #maxBytesToCompressSynchronously: number;
   readonly #uploadedSizes = new Map<string, number>();
 
   /**
@@ -57,27 +57,27 @@ export class EnvelopeStore implements ObjectStore {
    */
   constructor(
     store: ObjectStore,
-    key: ArchiveKey | null = null,
+    key: ArchiveEncryptionKey | null = null,
     smallBytes: number = MAX_SYNC_COMPRESSION_BYTES,
   ) {
-    this.#maxSyncCompressionBytes = smallBytes;
+    this.#maxBytesToCompressSynchronously = smallBytes;
     this.location = store.location;
     this.hasEncryptionKey = key !== null;
     this.#store = store;
-    this.#key = key;
+    this.#encryptionKey = key;
   }
 
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
-    const frames = packEnvelope(name, content, this.#maxSyncCompressionBytes);
-    const chunks = this.#key === null ? frames : encryptStream(this.#key, frames);
+    const frames = packEnvelope(name, content, this.#maxBytesToCompressSynchronously);
+    const chunks = this.#encryptionKey === null ? frames : encryptStream(this.#encryptionKey, frames);
     return this.#store.put(name, this.#trackUploadedSize(name, chunks), expectedBytes);
   }
 
   newHandle(): EnvelopeStore {
     return new EnvelopeStore(
       this.#store.newHandle?.() ?? this.#store,
-      this.#key,
-      this.#maxSyncCompressionBytes,
+      this.#encryptionKey,
+      this.#maxBytesToCompressSynchronously,
     );
   }
 
@@ -93,15 +93,15 @@ export class EnvelopeStore implements ObjectStore {
     const path = `${this.location}/${name}`;
     await using stored = new ChunkReader(this.#store.get(name));
     await using frames = (await isEncrypted(stored))
-      ? new ChunkReader(decryptStream(this.#key, stored, path))
+      ? new ChunkReader(decryptStream(this.#encryptionKey, stored, path))
       : null;
-    yield* unpackEnvelope(frames ?? stored, name, path, this.#maxSyncCompressionBytes);
+    yield* unpackEnvelope(frames ?? stored, name, path, this.#maxBytesToCompressSynchronously);
   }
 
   async hasOtherKeys(name: string): Promise<boolean> {
     try {
       await using stored = new ChunkReader(this.#store.get(name));
-      return await hasDifferentEncryptionKeys(this.#key, stored, `${this.location}/${name}`);
+      return await objectEncryptionDiffersFrom(this.#encryptionKey, stored, `${this.location}/${name}`);
     } catch (error) {
       if (error instanceof MissingArchiveKeyError || !(error instanceof RaftKvError)) throw error;
       return false;
@@ -133,13 +133,13 @@ async function* packEnvelope(
   smallBytes: number,
 ): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
-  const head = skippableFrame(Buffer.from(SIGNATURE), Buffer.of(VERSION), Buffer.from(name));
+  const head = encodeZstdSkippableFrame(Buffer.from(ENVELOPE_MAGIC), Buffer.of(VERSION), Buffer.from(name));
   let checksum = checksumOf(head);
   let unsent = [head];
   const append = (frame: Buffer, contentLength: number): void => {
     const lengths = uint32Pair(frame.length, contentLength);
     checksum = checksumOf(checksum, lengths, frame);
-    unsent.push(skippableFrame(lengths, checksum), frame);
+    unsent.push(encodeZstdSkippableFrame(lengths, checksum), frame);
   };
   while (!(await reader.isAtEnd())) {
     const block = await reader.read(BLOCK_BYTES);
@@ -165,22 +165,27 @@ async function* unpackEnvelope(
     if (bytes.length < length) throw damage("is truncated");
     return bytes;
   };
-  const start = await take(FRAME_HEADER_BYTES);
+  const start = await take(ZSTD_SKIPPABLE_HEADER_BYTES);
   const isEnvelope =
-    start.readUInt32LE(0) === SKIPPABLE_MAGIC && start.readUInt32LE(4) <= MAX_ENVELOPE_HEADER_BYTES;
+    start.readUInt32LE(0) === ZSTD_SKIPPABLE_FRAME_MAGIC &&
+    start.readUInt32LE(4) <= MAX_ENVELOPE_HEADER_BYTES;
   const head = await take(isEnvelope ? start.readUInt32LE(4) : 0);
-  if (head.toString("latin1", 0, SIGNATURE.length) !== SIGNATURE) {
+  if (head.toString("latin1", 0, ENVELOPE_MAGIC.length) !== ENVELOPE_MAGIC) {
     throw damage("is altered, or is not an object of an archive");
   }
   let checksum = checksumOf(start, head);
   for (let isFirst = true; ; isFirst = false) {
     const blockHead = await take(BLOCK_HEADER_BYTES);
-    const lengths = blockHead.subarray(FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + LENGTH_FIELDS_BYTES);
+    const lengths = blockHead.subarray(
+      ZSTD_SKIPPABLE_HEADER_BYTES,
+      ZSTD_SKIPPABLE_HEADER_BYTES + LENGTH_FIELDS_BYTES,
+    );
     if (lengths.readUInt32LE(0) > 2 * BLOCK_BYTES)
       throw damage("is altered: a block has an impossible length");
     const frame = await take(lengths.readUInt32LE(0));
     checksum = checksumOf(checksum, lengths, frame);
-    if (!blockHead.equals(skippableFrame(lengths, checksum))) throw damage("is altered: a checksum differs");
+    if (!blockHead.equals(encodeZstdSkippableFrame(lengths, checksum)))
+      throw damage("is altered: a checksum differs");
     // Check the version only now that the first checksum has proved the header intact. Future formats must therefore
     // keep the layout of that checksum.
     if (isFirst) checkEnvelopeHeader(head, name, path);
@@ -201,21 +206,21 @@ async function decompressBlock(frame: Buffer, length: number, smallBytes: number
 }
 
 function checkEnvelopeHeader(head: Buffer, name: string, path: string): void {
-  const version = head[SIGNATURE.length];
+  const version = head[ENVELOPE_MAGIC.length];
   if (version !== VERSION) {
     throw new RaftKvError(
       "failedPrecondition",
       `${path} has format ${version}: use a later release of RaftKV`,
     );
   }
-  const writtenAs = head.toString("utf8", SIGNATURE.length + 1);
+  const writtenAs = head.toString("utf8", ENVELOPE_MAGIC.length + 1);
   if (writtenAs === name) return;
   throw new RaftKvError("corruption", `${path} was renamed or swapped: it was written as ${writtenAs}`);
 }
 
-function skippableFrame(...parts: readonly Buffer[]): Buffer {
+function encodeZstdSkippableFrame(...parts: readonly Buffer[]): Buffer {
   const length = parts.reduce((sum, part) => sum + part.length, 0);
-  return Buffer.concat([uint32Pair(SKIPPABLE_MAGIC, length), ...parts]);
+  return Buffer.concat([uint32Pair(ZSTD_SKIPPABLE_FRAME_MAGIC, length), ...parts]);
 }
 
 function uint32Pair(first: number, second: number): Buffer {

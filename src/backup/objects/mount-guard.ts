@@ -11,7 +11,7 @@ export type MountTableReader = (path: string) => Promise<readonly string[]>;
  * Detects that a directory's volume was unmounted. Without this check, the path would lead to the underlying disk, and
  * the directory would simply look empty.
  */
-export class MountGuard {
+export class UnmountDetector {
   /** A generation counter, incremented whenever the path may have come to refer to another directory. */
   volumeGeneration = 0;
   readonly #directory: string;
@@ -19,7 +19,7 @@ export class MountGuard {
   #expectedMountPoints: readonly string[] = [];
   /** The device and inode of the directory. While they stay the same, the mount table is not read again. */
   #deviceAndInode = "";
-  #existedAtLastCheck = false;
+  #directoryExistedAtLastCheck = false;
 
   constructor(directory: string, table: MountTableReader = readSystemMountPoints) {
     this.#directory = directory;
@@ -40,12 +40,12 @@ export class MountGuard {
     if (lost !== undefined) this.volumeGeneration += 1;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
-    const isOtherDirectory = found !== null && this.#existedAtLastCheck;
+    const isOtherDirectory = found !== null && this.#directoryExistedAtLastCheck;
     const hasChanged =
       isOtherDirectory || (this.#deviceAndInode !== "" && points.length > this.#expectedMountPoints.length);
     // Do not count the change twice if a concurrent call has already recorded the new directory.
     if (hasChanged && (found === null || identity !== this.#deviceAndInode)) this.volumeGeneration += 1;
-    this.#existedAtLastCheck = found !== null;
+    this.#directoryExistedAtLastCheck = found !== null;
     if (points.length >= this.#expectedMountPoints.length) this.#expectedMountPoints = points;
     this.#deviceAndInode = identity;
   }

@@ -2,7 +2,7 @@ import { stat } from "node:fs/promises";
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { DirectoryStore } from "./directory-store.ts";
-import { ArchiveKey } from "./encryption.ts";
+import { ArchiveEncryptionKey } from "./encryption.ts";
 import { EnvelopeStore } from "./envelope.ts";
 import type { S3Settings } from "./s3/s3-client.ts";
 
@@ -10,7 +10,7 @@ import type { S3Settings } from "./s3/s3-client.ts";
  * The settings for opening an archive. They hold the paths of files with secrets, never the secrets themselves. A null
  * field selects the default.
  */
-export interface ArchiveAccess {
+export interface ArchiveAccessSettings {
   readonly keyFile: string | null;
   readonly s3: S3Settings;
 }
@@ -22,11 +22,11 @@ export interface ArchiveAccess {
 export async function openObjectStore(
   fs: FileSystem,
   location: string,
-  access: ArchiveAccess,
+  access: ArchiveAccessSettings,
   purpose: "read" | "write",
-  readKey: ArchiveKey | null = null,
+  readKey: ArchiveEncryptionKey | null = null,
 ): Promise<EnvelopeStore> {
-  const key = readKey ?? (access.keyFile === null ? null : await ArchiveKey.read(access.keyFile));
+  const key = readKey ?? (access.keyFile === null ? null : await ArchiveEncryptionKey.read(access.keyFile));
   if (location.startsWith("s3://")) {
     const { S3Store } = await import("./s3/s3-store.ts");
     return new EnvelopeStore(await S3Store.open(location, access.s3), key);

@@ -3,7 +3,11 @@ import { RaftKvError } from "../../base/errors.ts";
 import { classifyError, isUnimplemented, isCompacted } from "../../client-core/classify.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
 import type { HistoryCalls } from "../../cli-client/history.ts";
-import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
+import type {
+  ChangesQuery,
+  RevisionTimeLookupResult,
+  RevisionTimeQuery,
+} from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import { collectGarbageIfDue } from "../garbage.ts";
@@ -11,8 +15,8 @@ import {
   USE_ARCHIVE_HINT,
   type ChangeBatch,
   type KeysQuery,
-  type HistorySource,
-  type StoredKey,
+  type RevisionHistorySource,
+  type StoredKeyValue,
 } from "./history-source.ts";
 
 /**
@@ -34,7 +38,7 @@ const KEY_VALUE_OVERHEAD_BYTES = 256;
 const PAGE_GROWTH_FACTOR = 8;
 
 /** Reads past revisions from a running cluster, as far as they are not compacted. */
-export class ClusterHistorySource implements HistorySource {
+export class ClusterHistorySource implements RevisionHistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
   readonly #historyClient: HistoryCalls;
@@ -47,7 +51,7 @@ export class ClusterHistorySource implements HistorySource {
     this.#historyClient = history;
   }
 
-  async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime> {
+  async lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult> {
     try {
       return await this.#historyClient.lookUpRevisionTime(query);
     } catch (error) {
@@ -68,7 +72,7 @@ export class ClusterHistorySource implements HistorySource {
     return Number((await this.#etcd.call("KV/Txn", {})).header.revision);
   }
 
-  async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
+  async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKeyValue[]> {
     const { range, keysOnly = false, serializable = false } = query;
     let [start, left, pageKeys] = [range.start, query.limit ?? Infinity, PAGE_GROWTH_FACTOR];
     // Read all pages at the same revision as the first page.
@@ -131,15 +135,15 @@ export class ClusterHistorySource implements HistorySource {
   }
 }
 
-function estimateKeyValueBytes({ key, value }: Pick<StoredKey, "key" | "value">): number {
+function estimateKeyValueBytes({ key, value }: Pick<StoredKeyValue, "key" | "value">): number {
   return key.length + value.length + KEY_VALUE_OVERHEAD_BYTES;
 }
 
-export function keyBytes(key: ByteString): Buffer {
+export function keyToBuffer(key: ByteString): Buffer {
   return Buffer.from(key, "latin1");
 }
 
-export function toStoredKey({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKey {
+export function toStoredKey({ key, value, lease, mod_revision }: EtcdKeyValue): StoredKeyValue {
   return {
     key: key.toString("latin1"),
     value: value.toString("latin1"),
@@ -160,7 +164,7 @@ function withCompactionAdvice(error: unknown): unknown {
 
 function etcdRange(range: KeyRange): { readonly key: Buffer; readonly range_end?: Buffer } {
   const only = onlyKeyOf(range);
-  if (only !== null) return { key: keyBytes(only) };
+  if (only !== null) return { key: keyToBuffer(only) };
   // In etcd's API, "\0" as the key is the lowest possible key, and as `range_end` it means no upper bound.
-  return { key: keyBytes(range.start || "\0"), range_end: keyBytes(range.end ?? "\0") };
+  return { key: keyToBuffer(range.start || "\0"), range_end: keyToBuffer(range.end ?? "\0") };
 }

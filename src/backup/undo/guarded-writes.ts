@@ -2,8 +2,8 @@
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { DEFAULT_MAX_TXN_OPS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { keyBytes, mayBeSizeLimitError, toStoredKey } from "./cluster-history-source.ts";
-import type { StoredKey } from "./history-source.ts";
+import { keyToBuffer, mayBeSizeLimitError, toStoredKey } from "./cluster-history-source.ts";
+import type { StoredKeyValue } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /** The size limit of an undo transaction, below the servers' default request limit. A larger value is written alone. */
@@ -41,14 +41,14 @@ export async function writeIfUnmodified(
 ): Promise<Revision | null> {
   const { succeeded, header } = await etcd.call("KV/Txn", {
     compare: steps.map(({ key, expectedModRevision }) => ({
-      key: keyBytes(key),
+      key: keyToBuffer(key),
       target: "MOD",
       mod_revision: expectedModRevision,
     })),
     success: steps.map(({ key, value, lease }) =>
       value === null
-        ? { request_delete_range: { key: keyBytes(key) } }
-        : { request_put: { key: keyBytes(key), value: keyBytes(value), lease: String(lease) } },
+        ? { request_delete_range: { key: keyToBuffer(key) } }
+        : { request_put: { key: keyToBuffer(key), value: keyToBuffer(value), lease: String(lease) } },
     ),
   });
   return succeeded ? Number(header.revision) : null;
@@ -61,10 +61,10 @@ export async function writeIfUnmodified(
 export async function readAndMapCurrentKeys<T>(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],
-  judge: (step: UndoStep, present: StoredKey | null) => T,
+  judge: (step: UndoStep, present: StoredKeyValue | null) => T,
 ): Promise<readonly T[]> {
   try {
-    const success = steps.map(({ key }) => ({ request_range: { key: keyBytes(key) } }));
+    const success = steps.map(({ key }) => ({ request_range: { key: keyToBuffer(key) } }));
     const { responses } = await etcd.call("KV/Txn", { success });
     return steps.map((step, at) => {
       const found = responses[at]?.response_range?.kvs[0];

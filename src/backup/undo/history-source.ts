@@ -5,15 +5,15 @@ import { RaftKvError } from "../../base/errors.ts";
 import type {
   ChangesPage,
   ChangesQuery,
-  RevisionTime,
+  RevisionTimeLookupResult,
   RevisionTimeQuery,
 } from "../../engine/kv/history/history-types.ts";
 import { CLOCK_SKEW_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
-import { formatZonedTime, localZone, type RevisionOrTime } from "./past-point.ts";
+import { formatZonedTime, localTimeZone, type RevisionOrTime } from "./past-point.ts";
 
-export interface StoredKey {
+export interface StoredKeyValue {
   readonly key: ByteString;
   readonly value: ByteString;
   readonly lease: LeaseId;
@@ -37,11 +37,11 @@ export interface KeysQuery {
 export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
 
 /** Read access to past revisions. All methods reject with RaftKvError. */
-export interface HistorySource {
+export interface RevisionHistorySource {
   readonly kind: "cluster" | "archive";
-  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTime>;
+  lookUpRevisionTime(query: RevisionTimeQuery): Promise<RevisionTimeLookupResult>;
   /** Yields the keys at one revision, in sorted pages. */
-  keys(query: KeysQuery): AsyncIterable<readonly StoredKey[]>;
+  keys(query: KeysQuery): AsyncIterable<readonly StoredKeyValue[]>;
   /** Yields changes, the oldest first. */
   changes(query: Omit<ChangesQuery, "cursor" | "newestFirst" | "limit">): AsyncIterable<ChangeBatch>;
   /** Resolves to the seconds that a lease was granted for; null if it has ended. */
@@ -49,7 +49,7 @@ export interface HistorySource {
 }
 
 /** The revision that corresponds to a time or revision given by the user. */
-export interface ResolvedPoint {
+export interface ResolvedRevision {
   readonly revision: Revision;
   /** When the revision was committed. null: unknown. */
   readonly timeMs: number | null;
@@ -60,7 +60,7 @@ export interface ResolvedPoint {
 
 export const USE_ARCHIVE_HINT = "--from ARCHIVE reads older revisions from a continuous backup";
 
-export async function newestRevision(past: HistorySource): Promise<Revision> {
+export async function newestRevision(past: RevisionHistorySource): Promise<Revision> {
   return (await past.lookUpRevisionTime({ revision: Number.MAX_SAFE_INTEGER })).revision;
 }
 
@@ -70,11 +70,11 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
  * some of the changes may no longer exist.
  */
 export async function startRevisionForChanges(
-  past: HistorySource,
+  past: RevisionHistorySource,
   since: RevisionOrTime | null,
-): Promise<RevisionTime> {
+): Promise<RevisionTimeLookupResult> {
   if (since?.kind !== "time") return past.lookUpRevisionTime({ revision: since?.revision ?? 1 });
-  const moment = await unambiguousRevisionAtTime(past, since, since.timeMs - 1);
+  const moment = await requireUniqueRevisionAtTime(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
   // The requested time is before the first revision with a timestamp, as after a restore with --bump-revision. If older
   // revisions were compacted, some requested changes may be gone.
@@ -83,12 +83,12 @@ export async function startRevisionForChanges(
 }
 
 /** Resolves to the revision at `timeMs`. Rejects, naming the candidates, if a wrong clock makes the time ambiguous. */
-async function unambiguousRevisionAtTime(
-  past: HistorySource,
+async function requireUniqueRevisionAtTime(
+  past: RevisionHistorySource,
   asked: Extract<RevisionOrTime, { kind: "time" }>,
   timeMs: number,
   callerMs?: number,
-): Promise<RevisionTime> {
+): Promise<RevisionTimeLookupResult> {
   const moment = await past.lookUpRevisionTime({ timeMs });
   const nowMs = callerMs ?? Date.now();
   const { outcome, revision, lastCandidate = revision, clockMs } = moment;
@@ -126,14 +126,14 @@ export function ambiguousTimeError(
  * future, rejects with a RaftKvError that names the nearest readable revision.
  */
 export async function resolvePastPoint(
-  past: HistorySource,
+  past: RevisionHistorySource,
   point: RevisionOrTime,
   callerMs?: number,
-): Promise<ResolvedPoint> {
-  const zone = point.kind === "time" ? point.zone : localZone();
+): Promise<ResolvedRevision> {
+  const zone = point.kind === "time" ? point.zone : localTimeZone();
   const askedMs = point.kind === "time" ? point.timeMs : null;
   const moment = await (point.kind === "time"
-    ? unambiguousRevisionAtTime(past, point, point.timeMs, callerMs)
+    ? requireUniqueRevisionAtTime(past, point, point.timeMs, callerMs)
     : past.lookUpRevisionTime({ revision: point.revision }));
   const nowMs = callerMs ?? Date.now();
   const found = { revision: moment.revision, timeMs: moment.timeMs || null, askedMs, zone };
@@ -171,7 +171,7 @@ export async function resolvePastPoint(
 }
 
 /** Returns "revision 7 of 2026-03-01T14:04:58.120+01:00", without the time if it is unknown. */
-export function revisionText({ revision, timeMs, zone }: Omit<ResolvedPoint, "askedMs">): string {
+export function revisionText({ revision, timeMs, zone }: Omit<ResolvedRevision, "askedMs">): string {
   return `revision ${revision}${timeMs === null ? "" : ` of ${formatZonedTime(timeMs, zone)}`}`;
 }
 

@@ -2,7 +2,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { isUnimplemented, isCompacted } from "../../client-core/classify.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { newestRevision, type HistorySource } from "./history-source.ts";
+import { newestRevision, type RevisionHistorySource } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /**
@@ -10,7 +10,7 @@ import type { UndoStep } from "./undo-step.ts";
  * deletions are read from the change history, because a Txn compare cannot detect them: a key that was put and deleted
  * again looks the same as a key that stayed absent.
  */
-export class LaterDeletionTracker {
+export class ConcurrentDeletionTracker {
   readonly #deletedKeys = new Set<ByteString>();
   /** The revisions that the undo itself wrote. To save memory, deletions in these revisions are not tracked. */
   readonly #revisionsWrittenByUndo: ReadonlySet<Revision>;
@@ -28,9 +28,9 @@ export class LaterDeletionTracker {
 
   /**
    * Adds a key that the undo will recreate to the range that is checked for deletions. Call it for all steps before the
-   * first `catchUp`.
+   * first `readNewDeletions`.
    */
-  trackKeyOf({ key, expectedModRevision }: UndoStep): void {
+  trackKeyIfRecreatedBy({ key, expectedModRevision }: UndoStep): void {
     if (expectedModRevision !== 0) return;
     const after = `${key}\0`;
     const { start, end } = this.#recreatedKeysRange ?? { start: key, end: after };
@@ -45,7 +45,7 @@ export class LaterDeletionTracker {
   }
 
   /** Reads the deletions up to the newest revision of `past`, skipping revisions that are compacted. */
-  async catchUp(past: HistorySource): Promise<void> {
+  async readNewDeletions(past: RevisionHistorySource): Promise<void> {
     if (this.#recreatedKeysRange === null) return;
     const range = this.#recreatedKeysRange;
     const lastRevision = await newestRevision(past);

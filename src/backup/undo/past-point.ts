@@ -21,12 +21,12 @@ const DURATION_UNITS: readonly (readonly [names: RegExp, milliseconds: number])[
   [/^(w|weeks?)$/, 604_800_000],
 ];
 
-const DURATION_PART = /(\d+(?:\.\d+)?|\ban? ) *([a-z]+)(?:,? and |,? *)/g;
+const DURATION_PART_REGEX = /(\d+(?:\.\d+)?|\ban? ) *([a-z]+)(?:,? and |,? *)/g;
 
 const DAY_PATTERN = String.raw`(?<day>\d{4}-\d\d-\d\d|today|yesterday)`;
 const TIME_OF_DAY_PATTERN = String.raw`(?<hour>\d\d?)(?::(?<minute>\d\d)(?::(?<second>\d\d)(?:[.,](?<fraction>\d+))?)?)? ?(?<half>[ap]m\b)?`;
 const ZONE_PATTERN = String.raw`(?<zone>z|utc|gmt|[+-]\d\d(?::?\d\d)?|[a-z_]+(?:/[\w+-]+)+)`;
-const CALENDAR_TIME = new RegExp(
+const CALENDAR_TIME_REGEX = new RegExp(
   `^${DAY_PATTERN}?(?:(?:^|t| at | )${TIME_OF_DAY_PATTERN})? ?${ZONE_PATTERN}?$`,
   "i",
 );
@@ -38,7 +38,7 @@ const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)
  * Returns the time zone for printed times. UTC is a safe fallback for an unknown zone, because each printed time
  * includes its offset.
  */
-export function localZone(): string {
+export function localTimeZone(): string {
   return parseTzVariable(process.env["TZ"]) ?? "UTC";
 }
 
@@ -93,8 +93,8 @@ export function formatZonedTime(timeMs: number, zone: string): string {
 function parseAgeMs(text: string): number {
   if (text === "now") return 0;
   const duration = text.replace(/^(now ?)?- ?| ago$/, "");
-  if (duration === "" || duration.replaceAll(DURATION_PART, "") !== "") return NaN;
-  const parts = Array.from(duration.matchAll(DURATION_PART), ([, count = "", unit = ""]) => {
+  if (duration === "" || duration.replaceAll(DURATION_PART_REGEX, "") !== "") return NaN;
+  const parts = Array.from(duration.matchAll(DURATION_PART_REGEX), ([, count = "", unit = ""]) => {
     const unitMs = DURATION_UNITS.find(([names]) => names.test(unit))?.[1] ?? NaN;
     return (count.startsWith("a") ? 1 : Number(count)) * unitMs;
   });
@@ -102,7 +102,7 @@ function parseAgeMs(text: string): number {
 }
 
 function parseCalendarTime(text: string, nowMs: number, defaultZone: string | null): RevisionOrTime | null {
-  const fields = CALENDAR_TIME.exec(text)?.groups ?? {};
+  const fields = CALENDAR_TIME_REGEX.exec(text)?.groups ?? {};
   const { day, hour, minute, half, zone: named = defaultZone } = fields;
   if (hour === undefined ? day === undefined : minute === undefined && half === undefined) return null;
   if (half !== undefined && (Number(hour) < 1 || Number(hour) > 12)) return null;
@@ -121,7 +121,7 @@ function parseCalendarTime(text: string, nowMs: number, defaultZone: string | nu
     const timeMs =
       hour === undefined
         ? date.toZonedDateTime(zone).epochMilliseconds
-        : unambiguousTimeMs(date.toPlainDateTime(timeOfDayFromFields(fields)), zone);
+        : toEpochMsOrThrowIfAmbiguous(date.toPlainDateTime(timeOfDayFromFields(fields)), zone);
     return { kind: "time", timeMs, zone };
   } catch (error) {
     // There is no such day, time of day or zone.
@@ -140,7 +140,7 @@ function timeOfDayFromFields(fields: Readonly<Record<string, string | undefined>
   );
 }
 
-function unambiguousTimeMs(time: Temporal.PlainDateTime, zone: string): number {
+function toEpochMsOrThrowIfAmbiguous(time: Temporal.PlainDateTime, zone: string): number {
   const earlier = time.toZonedDateTime(zone, { disambiguation: "earlier" });
   const later = time.toZonedDateTime(zone, { disambiguation: "later" });
   if (earlier.equals(later)) return earlier.epochMilliseconds;

@@ -3,8 +3,8 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
-import { peekLowerKey, KeyCursor } from "../key-order.ts";
-import { USE_ARCHIVE_HINT, type HistorySource, type StoredKey } from "./history-source.ts";
+import { peekItemWithLowerKey, KeyCursor } from "../key-order.ts";
+import { USE_ARCHIVE_HINT, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
 
 export interface UndoStep {
   readonly key: ByteString;
@@ -19,7 +19,7 @@ const MAX_BATCH_KEYS = 4096;
 const MAX_BATCH_BYTES = 4 * 1024 * 1024;
 
 /** Returns whether a key already has the value and lease that the undo would write. `present` is null for a missing key. */
-export function isStepAlreadyApplied({ value, lease }: UndoStep, present: StoredKey | null): boolean {
+export function isStepAlreadyApplied({ value, lease }: UndoStep, present: StoredKeyValue | null): boolean {
   return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
 }
 
@@ -28,7 +28,7 @@ export function isStepAlreadyApplied({ value, lease }: UndoStep, present: Stored
  * the range.
  */
 export async function* stepsToRevertRevision(
-  past: HistorySource,
+  past: RevisionHistorySource,
   range: KeyRange,
   revision: Revision,
   onPartial: () => void,
@@ -65,8 +65,8 @@ export async function* stepsToRevertRevision(
 
 /** Yields the puts and deletes that turn the current keys into the wanted keys. Both inputs must be sorted by key. */
 export async function* diffKeysIntoUndoSteps(
-  presentKeys: AsyncIterable<readonly StoredKey[]>,
-  wantedKeys: AsyncIterable<readonly StoredKey[]>,
+  presentKeys: AsyncIterable<readonly StoredKeyValue[]>,
+  wantedKeys: AsyncIterable<readonly StoredKeyValue[]>,
 ): AsyncGenerator<readonly UndoStep[]> {
   await using present = new KeyCursor(presentKeys);
   await using wanted = new KeyCursor(wantedKeys);
@@ -74,9 +74,9 @@ export async function* diffKeysIntoUndoSteps(
   for (;;) {
     if (present.needsPage) await present.loadPageIfNeeded();
     if (wanted.needsPage) await wanted.loadPageIfNeeded();
-    const key = peekLowerKey(present, wanted)?.key;
+    const key = peekItemWithLowerKey(present, wanted)?.key;
     if (key === undefined) break;
-    const [now, then] = [present.takeIfKey(key), wanted.takeIfKey(key)];
+    const [now, then] = [present.takeHeadIfKeyEquals(key), wanted.takeHeadIfKeyEquals(key)];
     const step = {
       key,
       value: then?.value ?? null,

@@ -14,7 +14,7 @@ import { hasErrorName } from "../../client-core/classify.ts";
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
-import type { BatchFile } from "../batch-file.ts";
+import type { SpillFile } from "../batch-file.ts";
 import { mayBeSizeLimitError } from "./cluster-history-source.ts";
 import {
   splitInHalf,
@@ -22,8 +22,8 @@ import {
   splitIntoTransactions,
   writeIfUnmodified,
 } from "./guarded-writes.ts";
-import { LaterDeletionTracker } from "./later-deletions.ts";
-import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
+import { ConcurrentDeletionTracker } from "./later-deletions.ts";
+import { newestRevision, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
 import {
   isStepAlreadyApplied,
   stepsToRevertRevision,
@@ -41,14 +41,14 @@ export interface UndoGoal {
 
 export interface UndoContext {
   readonly etcd: Pick<EtcdClient, "call">;
-  readonly clusterHistory: HistorySource;
+  readonly clusterHistory: RevisionHistorySource;
   /** The source of the old values: the cluster, or its archive. */
-  readonly oldValueSource: HistorySource;
+  readonly oldValueSource: RevisionHistorySource;
   /**
    * The temporary file for the planned writes. Storing the plan ensures that the undo writes only what the user
    * confirmed, and that a compaction cannot remove the old values midway. A file also keeps memory use low.
    */
-  readonly planFile: BatchFile<UndoStep>;
+  readonly planFile: SpillFile<UndoStep>;
   readonly signal: AbortSignal;
   /**
    * Decides whether to retry a call that has failed `failures` times in a row. Waits for the backoff before it resolves
@@ -72,16 +72,16 @@ export class UndoOperation {
   /** Whether a transaction's response was lost. `writtenRevisions` may then be incomplete. */
   hasUnknownOutcome = false;
   /** Whether the user lacks read permission for part of the key range. */
-  hasReadDeniedKeys = false;
+  lacksReadAccessToSomeKeys = false;
   /** The cluster's revision before the first write. */
   revisionBeforeUndo: Revision = 0;
   readonly #context: UndoContext;
-  readonly #laterDeletionTracker: LaterDeletionTracker;
+  readonly #concurrentDeletionTracker: ConcurrentDeletionTracker;
   readonly #leaseLivenessCache = new Map<LeaseId, Promise<boolean>>();
 
   private constructor(context: UndoContext, since: Revision) {
     this.#context = context;
-    this.#laterDeletionTracker = new LaterDeletionTracker(since, this.writtenRevisions);
+    this.#concurrentDeletionTracker = new ConcurrentDeletionTracker(since, this.writtenRevisions);
   }
 
   /** Computes the plan for a goal without changing any key. Rejects with RaftKvError. */
@@ -89,17 +89,22 @@ export class UndoOperation {
     const { clusterHistory, oldValueSource } = context;
     const since = kind === "to" ? await newestRevision(clusterHistory) : revision;
     const undo = new UndoOperation(context, since);
-    await undo.#storePlan(
+    await undo.#appendStepsToPlanFile(
       kind === "to"
         ? diffKeysIntoUndoSteps(
             clusterHistory.keys({ range, revision: since }),
             oldValueSource.keys({ range, revision }),
           )
-        : stepsToRevertRevision(oldValueSource, range, revision, () => (undo.hasReadDeniedKeys = true)),
+        : stepsToRevertRevision(
+            oldValueSource,
+            range,
+            revision,
+            () => (undo.lacksReadAccessToSomeKeys = true),
+          ),
     );
     if (oldValueSource !== clusterHistory && kind === "revision")
-      await undo.#laterDeletionTracker.catchUp(oldValueSource);
-    await undo.#laterDeletionTracker.catchUp(clusterHistory);
+      await undo.#concurrentDeletionTracker.readNewDeletions(oldValueSource);
+    await undo.#concurrentDeletionTracker.readNewDeletions(clusterHistory);
     await undo.#forEachTransactionGroup(async (round) => {
       // With --to, the plan was just computed from the current keys, so the keys need not be read again.
       const outcomes = await Promise.all(
@@ -116,7 +121,7 @@ export class UndoOperation {
     const { clusterHistory, onProgress } = this.#context;
     this.revisionBeforeUndo = await this.#withRetries(() => newestRevision(clusterHistory));
     await this.#forEachTransactionGroup(async (round) => {
-      await this.#withRetries(() => this.#laterDeletionTracker.catchUp(clusterHistory));
+      await this.#withRetries(() => this.#concurrentDeletionTracker.readNewDeletions(clusterHistory));
       const results = await Promise.allSettled(round.map((steps) => this.#writeStepsWithRetries(steps)));
       const failure = results.find((result) => result.status === "rejected");
       if (failure !== undefined) throw failure.reason;
@@ -124,11 +129,11 @@ export class UndoOperation {
     });
   }
 
-  async #storePlan(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
+  async #appendStepsToPlanFile(batches: AsyncIterable<readonly UndoStep[]>): Promise<void> {
     let count = 0;
     for await (const steps of batches) {
       this.#throwIfInterrupted();
-      for (const step of steps) this.#laterDeletionTracker.trackKeyOf(step);
+      for (const step of steps) this.#concurrentDeletionTracker.trackKeyIfRecreatedBy(step);
       await this.#context.planFile.append(steps);
       this.#context.onProgress("reading", (count += steps.length));
     }
@@ -193,7 +198,7 @@ export class UndoOperation {
         await this.#backOffOrRethrow(error, (failures += 1));
         // The failed Txn may have been applied, and another client may have deleted its keys since. Read the new
         // deletions, so that the retry does not recreate those keys.
-        await this.#withRetries(() => this.#laterDeletionTracker.catchUp(clusterHistory));
+        await this.#withRetries(() => this.#concurrentDeletionTracker.readNewDeletions(clusterHistory));
       }
     }
   }
@@ -207,8 +212,8 @@ export class UndoOperation {
     mustRead: boolean,
   ): Promise<readonly (readonly [UndoStep, KeyOutcome])[]> {
     const isDeleted = ({ key, expectedModRevision }: UndoStep): boolean =>
-      expectedModRevision === 0 && this.#laterDeletionTracker.wasDeleted(key);
-    const judge = (step: UndoStep, present: StoredKey | null): KeyOutcome => {
+      expectedModRevision === 0 && this.#concurrentDeletionTracker.wasDeleted(key);
+    const judge = (step: UndoStep, present: StoredKeyValue | null): KeyOutcome => {
       if (isStepAlreadyApplied(step, present)) return "unchanged";
       return (present?.modRevision ?? 0) !== step.expectedModRevision || isDeleted(step)
         ? "changedAgain"

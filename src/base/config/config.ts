@@ -20,7 +20,7 @@ export interface Config {
   /** The ids of the servers that a frontend looks for if it finds no record of a cluster on disk. */
   readonly seedServerIds: readonly number[];
   readonly raft: RaftTimes;
-  readonly limits: Limits;
+  readonly limits: WriteLimits;
   readonly snapshot: SnapshotSettings;
   readonly history: MvccHistoryLimits;
   /** Auto-compaction as in etcd. If set, it overrides `history`. */
@@ -47,7 +47,7 @@ export interface Config {
    * A call is logged as slow if it takes at least `callMs`, not counting waits for rate limits, or if it spends at
    * least `applyMs` in the store.
    */
-  readonly slowLogThresholds: { readonly callMs: number; readonly applyMs: number };
+  readonly slowCallThresholds: { readonly callMs: number; readonly applyMs: number };
 }
 
 /** heartbeat + tick < electionTimeoutMin < electionTimeoutMax, and all are multiples of the tick. */
@@ -58,7 +58,7 @@ interface RaftTimes {
   readonly electionTimeoutMaxMs: number;
 }
 
-export interface Limits {
+export interface WriteLimits {
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
   /** Limits on the number and the total size of the writes that a leader has accepted but not yet committed. */
@@ -90,7 +90,7 @@ export interface SnapshotSettings {
   readonly transferBytesPerSecond: number;
 }
 
-const DEFAULT_PATH = "config.ini";
+const DEFAULT_CONFIG_PATH = "config.ini";
 
 /** A generous estimate of the memory that a queued write needs besides its key and value. */
 const PENDING_WRITE_OVERHEAD_BYTES = 1024;
@@ -102,7 +102,7 @@ const PENDING_WRITE_OVERHEAD_BYTES = 1024;
  * @throws RaftKvError "io" if the file cannot be read, or "invalidArgument" if it is invalid.
  */
 export async function loadConfig(path: string | null): Promise<Config> {
-  return parseConfig(await readConfigFile(path), path ?? DEFAULT_PATH);
+  return parseConfig(await readConfigFile(path), path ?? DEFAULT_CONFIG_PATH);
 }
 
 /**
@@ -115,11 +115,11 @@ export async function loadConfig(path: string | null): Promise<Config> {
 export async function loadFrontendPort(): Promise<number> {
   const sections = (await readConfigFile(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
   const text = sections.filter((section) => /^\s*\[\s*FrontEnd\s*\]/i.test(section)).join("");
-  return parseIniSettings(parseIniText(text, DEFAULT_PATH), DEFAULT_PATH).FrontEnd.port;
+  return parseIniSettings(parseIniText(text, DEFAULT_CONFIG_PATH), DEFAULT_CONFIG_PATH).FrontEnd.port;
 }
 
 async function readConfigFile(path: string | null): Promise<string> {
-  const name = path ?? DEFAULT_PATH;
+  const name = path ?? DEFAULT_CONFIG_PATH;
   let bytes: Uint8Array;
   try {
     bytes = await readFile(name);
@@ -133,7 +133,7 @@ async function readConfigFile(path: string | null): Promise<string> {
 }
 
 export function defaultConfig(): Config {
-  return parseConfig("", DEFAULT_PATH);
+  return parseConfig("", DEFAULT_CONFIG_PATH);
 }
 
 /**
@@ -219,7 +219,7 @@ function configFromSettings(values: SettingValues, path: string): Config {
     tokenLifetimeMs: Auth.token_lifetime_ms,
     logLevel: Log.level,
     tracksUsageStatistics: Log.accounting,
-    slowLogThresholds: { callMs: Log.slow_call_ms, applyMs: Log.slow_apply_ms },
+    slowCallThresholds: { callMs: Log.slow_call_ms, applyMs: Log.slow_apply_ms },
   };
 }
 

@@ -9,7 +9,7 @@
  * The first setting of a section may follow its header on the same line. Letter case does not matter in names.
  */
 import { RaftKvError } from "../errors.ts";
-import { printable } from "../observability/printable.ts";
+import { escapeUnprintable } from "../observability/printable.ts";
 
 export interface IniSetting {
   /** The section name, or "" for a setting before the first section header. */
@@ -84,7 +84,7 @@ export function invalidIniSettingError(
 
 function invalidLineError(path: string, what: string, expected: string): RaftKvError {
   const line = `${path}: ${what}: expected ${expected}`;
-  return new RaftKvError("invalidArgument", printable(line));
+  return new RaftKvError("invalidArgument", escapeUnprintable(line));
 }
 
 function qualifiedKey(section: string, key: string): string {
@@ -92,6 +92,6 @@ function qualifiedKey(section: string, key: string): string {
 }
 
 function quoteForError(value: string): string {
-  const text = printable(JSON.stringify(value)).slice(1, -1);
+  const text = escapeUnprintable(JSON.stringify(value)).slice(1, -1);
   return text.length > MAX_ERROR_QUOTE_LENGTH ? `"${text.slice(0, MAX_ERROR_QUOTE_LENGTH)}…"` : `"${text}"`;
 }

@@ -97,7 +97,7 @@ export interface ServerUrl extends HostAndPort {
  * picks any free port.
  */
 export function parseUrl(text: string): ServerUrl | null {
-  // A socket path has at most 107 bytes, including the "./" that `socketPathAsHost` may add. Its characters are
+  // A socket path has at most 107 bytes, including the "./" that `ensureSlashInSocketPath` may add. Its characters are
   // restricted because it is sent in headers and comma-separated lists.
   const [, secure, socketPath] = /^unix(s?):\/\/((?:(?![%,])[!-~]){1,105})$/.exec(text) ?? [];
   if (socketPath !== undefined) return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
@@ -114,7 +114,7 @@ export function formatUrl(url: ServerUrl): string {
 
 /** Formats an address in gRPC's notation, such as "127.0.0.1:9001" or "[::1]:9001". A Unix socket is formatted as "PATH:0". */
 export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath">): string {
-  if (address.socketPath !== undefined) return `${socketPathAsHost(address.socketPath)}:0`;
+  if (address.socketPath !== undefined) return `${ensureSlashInSocketPath(address.socketPath)}:0`;
   const host = isIPv6(address.host) ? `[${address.host}]` : address.host;
   return `${host}:${address.port}`;
 }
@@ -123,7 +123,7 @@ export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath
  * Returns the socket path in a form that contains a slash, so that it is not mistaken for a host name. A relative path
  * stays relative, because socket paths are limited to about 100 bytes.
  */
-export function socketPathAsHost(path: string): string {
+export function ensureSlashInSocketPath(path: string): string {
   return path.includes("/") ? path : `./${path}`;
 }
 

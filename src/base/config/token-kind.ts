@@ -1,5 +1,5 @@
 /** The kind of token that users get when they log in, which etcd's flag --auth-token selects. */
-export const JWT_METHODS = [
+export const JWT_SIGNING_ALGORITHMS = [
   "RS256",
   "RS384",
   "RS512",
@@ -17,11 +17,11 @@ export const JWT_METHODS = [
 
 export interface JwtSettings {
   readonly kind: "jwt";
-  readonly method: (typeof JWT_METHODS)[number];
+  readonly method: (typeof JWT_SIGNING_ALGORITHMS)[number];
   /** The file with the signing key. If null, this member can verify tokens but not issue them. */
   readonly privateKeyPath: string | null;
   readonly publicKeyPath: string | null;
   readonly lifetimeMs: number;
 }
 
-export type TokenKind = { readonly kind: "simple" } | JwtSettings;
+export type AuthTokenSettings = { readonly kind: "simple" } | JwtSettings;

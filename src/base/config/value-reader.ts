@@ -75,15 +75,16 @@ const UNIT_MS: Readonly<Record<string, number>> = {
   m: 60_000,
   h: 3_600_000,
 };
-const DURATION_PART = /(\d+\.?\d*|\.\d+)([nuµμm]?s|m|h)/g;
+const DURATION_PART_REGEX = /(\d+\.?\d*|\.\d+)([nuµμm]?s|m|h)/g;
 
 /** Parses a duration in Go's syntax, such as "1h30m", into milliseconds. */
 export const goDurationMsReader: ValueReader<number> = {
   expected: "a duration such as 500ms, 5s or 10m0s",
   read(text) {
     const unsigned = text.replace(/^\+/, "");
-    if (unsigned !== "0" && (unsigned === "" || unsigned.replaceAll(DURATION_PART, "") !== "")) return null;
-    const parts = [...unsigned.matchAll(DURATION_PART)];
+    if (unsigned !== "0" && (unsigned === "" || unsigned.replaceAll(DURATION_PART_REGEX, "") !== ""))
+      return null;
+    const parts = [...unsigned.matchAll(DURATION_PART_REGEX)];
     return parts.reduce((sum, [, count, unit = ""]) => sum + Number(count) * (UNIT_MS[unit] ?? 0), 0);
   },
 };

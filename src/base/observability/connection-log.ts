@@ -1,4 +1,4 @@
-import type { JournalEventChoice, Logger } from "./logger.ts";
+import type { JournalEventKindOverride, Logger } from "./logger.ts";
 
 const MIN_LOG_INTERVAL_MS = 1000;
 
@@ -9,7 +9,7 @@ const MIN_LOG_INTERVAL_MS = 1000;
 export function throttledConnectionLogger(
   log: Logger,
   message: string,
-  event?: JournalEventChoice,
+  event?: JournalEventKindOverride,
 ): (address: string, reason: string) => void {
   let nextAtMs = 0;
   return (address, reason) => {

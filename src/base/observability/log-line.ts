@@ -7,7 +7,7 @@
  *
  *   12:00:00.000 WARN  server.storage  removed an incomplete record  file=log-1.bin bytes=17
  */
-import { printable } from "./printable.ts";
+import { escapeUnprintable } from "./printable.ts";
 
 /** Log levels in ascending order of severity. */
 export const LOG_LEVELS = ["debug", "info", "warn", "error"] as const;
@@ -30,9 +30,9 @@ export interface LogEvent {
 /** Formats a log event as one line of JSON, including the newline. */
 export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const head = { time: new Date(timeMs).toISOString(), level, logger, message };
-  if (Object.keys(fields).length === 0) return `${printable(JSON.stringify(head))}\n`;
+  if (Object.keys(fields).length === 0) return `${escapeUnprintable(JSON.stringify(head))}\n`;
   try {
-    return `${printable(JSON.stringify({ ...head, fields }, jsonReplacer))}\n`;
+    return `${escapeUnprintable(JSON.stringify({ ...head, fields }, jsonReplacer))}\n`;
   } catch (error) {
     return `${JSON.stringify({ ...head, fields: { unprintable: String(error) } })}\n`;
   }
@@ -43,7 +43,7 @@ export function humanLine({ timeMs, level, logger, message, fields }: LogEvent):
   const time = new Date(timeMs).toISOString().slice(11, 23);
   const parts = [
     `${time} ${level.toUpperCase().padEnd(5)} ${logger}`,
-    printable(message),
+    escapeUnprintable(message),
     fieldsText(fields),
   ];
   return `${parts.filter((part) => part !== "").join("  ")}\n`;
@@ -52,7 +52,7 @@ export function humanLine({ timeMs, level, logger, message, fields }: LogEvent):
 /** Returns "name=value" for each field, on one line. */
 export function fieldsText(fields: LogFields): string {
   return Object.entries(fields)
-    .map(([name, value]) => `${printable(name)}=${printable(formatConsoleValue(value))}`)
+    .map(([name, value]) => `${escapeUnprintable(name)}=${escapeUnprintable(formatConsoleValue(value))}`)
     .join(" ");
 }
 

@@ -18,13 +18,13 @@ const POLLOUT = 4;
 
 export class LogOutput {
   /** The number of log lines dropped since the process started. */
-  droppedLines = 0;
+  droppedLineCount = 0;
   readonly #descriptor: number;
   readonly #isWritable: () => boolean;
   readonly #onResumedAfterDrops: (droppedLines: number) => void;
   readonly #queuedLines: Uint8Array[] = [];
   #queuedBytes = 0;
-  #reportedDroppedLines = 0;
+  #reportedDropCount = 0;
   #isRetryScheduled = false;
 
   /** `onResumed` is called when the output works again after lines were dropped. */
@@ -36,19 +36,19 @@ export class LogOutput {
   }
 
   write(line: string): void {
-    if (this.#queuedBytes >= MAX_QUEUED_BYTES) this.#flush();
+    if (this.#queuedBytes >= MAX_QUEUED_BYTES) this.#tryWriteQueuedLines();
     if (this.#queuedBytes >= MAX_QUEUED_BYTES) {
-      this.droppedLines += 1;
+      this.droppedLineCount += 1;
       return;
     }
     const bytes = Buffer.from(line);
     this.#queuedLines.push(bytes);
     this.#queuedBytes += bytes.length;
-    this.#flush();
+    this.#tryWriteQueuedLines();
   }
 
   /** Writes queued lines until the descriptor would block. Returns whether anything was written. */
-  #flush(): boolean {
+  #tryWriteQueuedLines(): boolean {
     let hasWritten = false;
     for (
       let line = this.#queuedLines[0];
@@ -62,7 +62,7 @@ export class LogOutput {
       } catch (error) {
         if (errnoOf(error) === "EAGAIN") break;
         // The write failed because the pipe's reader has exited or the disk is full, so drop the line.
-        this.droppedLines += 1;
+        this.droppedLineCount += 1;
         hasWritten = false;
       }
       this.#queuedBytes -= count;
@@ -79,20 +79,20 @@ export class LogOutput {
     this.#isRetryScheduled = true;
     setTimeout(() => {
       this.#isRetryScheduled = false;
-      this.#flush();
+      this.#tryWriteQueuedLines();
     }, WRITE_RETRY_DELAY_MS).unref();
   }
 
   #reportDroppedLines(): void {
-    const count = this.droppedLines - this.#reportedDroppedLines;
-    this.#reportedDroppedLines = this.droppedLines;
+    const count = this.droppedLineCount - this.#reportedDropCount;
+    this.#reportedDropCount = this.droppedLineCount;
     if (count > 0) this.#onResumedAfterDrops(count);
   }
 
   #flushBeforeExit(): void {
     let giveUpAtMs = performance.now() + EXIT_FLUSH_TIMEOUT_MS;
     while (this.#queuedLines.length > 0 && performance.now() < giveUpAtMs) {
-      if (this.#flush()) giveUpAtMs = performance.now() + EXIT_FLUSH_TIMEOUT_MS;
+      if (this.#tryWriteQueuedLines()) giveUpAtMs = performance.now() + EXIT_FLUSH_TIMEOUT_MS;
       else Bun.sleepSync(1);
     }
   }

@@ -2,7 +2,7 @@ import { isatty } from "node:tty";
 import type { EventKind } from "./event-kinds.ts";
 import { humanLine, jsonLine, LOG_LEVELS, type LogFields, type LogLevel } from "./log-line.ts";
 import { LogOutput } from "./log-output.ts";
-import type { RotatedLog } from "./rotated-log.ts";
+import type { RotatingLogWriter } from "./rotated-log.ts";
 
 /**
  * Selects how a log line is recorded in the member's event journal.
@@ -10,7 +10,7 @@ import type { RotatedLog } from "./rotated-log.ts";
  * - undefined records it as a generic "warning" or "error".
  * - null does not record it. Use this for routine client errors, and if another event already covers the line.
  */
-export type JournalEventChoice = EventKind | null | undefined;
+export type JournalEventKindOverride = EventKind | null | undefined;
 
 /** Writes log lines under one name. Its methods never throw. */
 export interface Logger {
@@ -19,8 +19,8 @@ export interface Logger {
   /** Logs a normal event of interest to operators. */
   info(message: string, fields?: LogFields): void;
   /** Logs an event that operators should investigate. */
-  warn(message: string, fields?: LogFields, event?: JournalEventChoice): void;
-  error(message: string, fields?: LogFields, event?: JournalEventChoice): void;
+  warn(message: string, fields?: LogFields, event?: JournalEventKindOverride): void;
+  error(message: string, fields?: LogFields, event?: JournalEventKindOverride): void;
 }
 
 const STDERR = 2;
@@ -29,14 +29,14 @@ const STDERR = 2;
 let minLevelIndex: number = LOG_LEVELS.length;
 
 export interface LogOutputs {
-  readonly descriptors: readonly number[];
+  readonly fileDescriptors: readonly number[];
   /** An additional log file with rotation. */
-  readonly rotated?: Pick<RotatedLog, "write"> | undefined;
+  readonly rotated?: Pick<RotatingLogWriter, "write"> | undefined;
   /** The line format. Null selects "console" at a terminal, and "json" otherwise. */
   readonly format: "json" | "console" | null;
 }
 
-const STDERR_LOG_OUTPUTS: LogOutputs = { descriptors: [STDERR], format: null };
+const STDERR_LOG_OUTPUTS: LogOutputs = { fileDescriptors: [STDERR], format: null };
 
 let outputs: LogOutputs = STDERR_LOG_OUTPUTS;
 
@@ -59,7 +59,7 @@ export function createLogger(...name: readonly string[]): Logger {
     (message: string, fields: LogFields = {}): void => {
       if (LOG_LEVELS.indexOf(level) < minLevelIndex) return;
       const line = { timeMs: Date.now(), level, logger, message, fields };
-      for (const descriptor of outputs.descriptors) {
+      for (const descriptor of outputs.fileDescriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
         outputForDescriptor(descriptor).write(isShort ? humanLine(line) : jsonLine(line));
       }
@@ -80,6 +80,6 @@ function reportDroppedLines(lines: number): void {
   createLogger("log").error("log lines were dropped, because their output did not take them", { lines });
 }
 
-export function droppedLogLines(): number {
-  return outputsByDescriptor.values().reduce((sum, { droppedLines }) => sum + droppedLines, 0);
+export function droppedLogLineCount(): number {
+  return outputsByDescriptor.values().reduce((sum, { droppedLineCount }) => sum + droppedLineCount, 0);
 }

@@ -20,7 +20,7 @@ export type Sample<Value = number | Histogram> = readonly [Labels, Value];
 type ValueOrSamples<Value> = Value | readonly Sample<Value>[];
 
 /** The default bucket bounds in seconds, doubling from 0.1 ms to 6.6 s. */
-const DEFAULT_BUCKET_SECONDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
+const DEFAULT_BUCKET_BOUNDS_SECONDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
 
 /** A latency histogram for hot paths. An observation takes 0.02 µs, against 0.55 µs with the Prometheus library. */
 export class Histogram {
@@ -30,7 +30,7 @@ export class Histogram {
   #sumSeconds = 0;
 
   /** `bounds` are in seconds. */
-  constructor(bounds: readonly number[] = DEFAULT_BUCKET_SECONDS) {
+  constructor(bounds: readonly number[] = DEFAULT_BUCKET_BOUNDS_SECONDS) {
     this.#bucketBoundsSeconds = bounds;
     this.#bucketCounts = new Float64Array(bounds.length + 1);
   }
@@ -156,7 +156,7 @@ export function residentBytes(): number {
   return lastResidentBytes;
 }
 
-let lastAnonymousBytes: number | null = null;
+let lastAnonymousMemoryBytes: number | null = null;
 
 /**
  * Returns the resident memory of the process, excluding mapped files such as the executable. Outside Linux, mapped
@@ -165,18 +165,18 @@ let lastAnonymousBytes: number | null = null;
 export function anonymousMemoryBytes(): number {
   try {
     const kibibytes = /^RssAnon:\s*(\d+)/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1];
-    if (kibibytes !== undefined) lastAnonymousBytes = 1024 * Number(kibibytes);
+    if (kibibytes !== undefined) lastAnonymousMemoryBytes = 1024 * Number(kibibytes);
   } catch {
     // There is no such file, or no free file descriptor.
   }
-  return lastAnonymousBytes ?? residentBytes();
+  return lastAnonymousMemoryBytes ?? residentBytes();
 }
 
 /** The process start time. Computed once, because alert rules treat any change as a restart. */
 let processStartEpochSeconds: number | null = null;
 
 /** Returns the CPU, memory and file descriptor metrics that every process exports. */
-export function processMetrics(): readonly Metric[] {
+export function collectProcessMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
   processStartEpochSeconds ??= epochSeconds() - process.uptime();
   return [
@@ -188,11 +188,11 @@ export function processMetrics(): readonly Metric[] {
       "When the process started, since the epoch.",
       processStartEpochSeconds,
     ),
-    ...openFileMetrics(),
+    ...collectFileDescriptorMetrics(),
   ];
 }
 
-function openFileMetrics(): readonly Metric[] {
+function collectFileDescriptorMetrics(): readonly Metric[] {
   try {
     const count = readdirSync("/proc/self/fd").length;
     const limit = Number(

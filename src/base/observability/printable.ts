@@ -7,12 +7,12 @@
 const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
 
 /** Escapes control characters, including newlines, so that the text prints as one line. It is idempotent. */
-export function printable(text: string): string {
+export function escapeUnprintable(text: string): string {
   return text.replaceAll(UNPRINTABLE, escapeCharacter);
 }
 
-/** Escapes like `printable`, but keeps newlines and tabs. */
-export function printableLines(text: string): string {
+/** Escapes like `escapeUnprintable`, but keeps newlines and tabs. */
+export function escapeUnprintableKeepingLines(text: string): string {
   return text.replaceAll(UNPRINTABLE, (found) =>
     found === "\n" || found === "\t" ? found : escapeCharacter(found),
   );

@@ -23,7 +23,7 @@ export interface RotationPolicy {
   /** The age at which rotated files are deleted, or Infinity to keep them. */
   readonly maxAgeMs: number;
   /** The number of rotated files to keep, or Infinity for all. */
-  readonly maxBackups: number;
+  readonly maxRotatedFiles: number;
   /** Whether the names of rotated files use local time instead of UTC. */
   readonly usesLocalTimeInNames: boolean;
   readonly compresses: boolean;
@@ -31,9 +31,9 @@ export interface RotationPolicy {
 
 const TIMESTAMP_PATTERN = /^(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3})$/;
 
-export class RotatedLog {
+export class RotatingLogWriter {
   /** Resolves when the rotated log files have been compressed, and those beyond the age or count limit deleted. */
-  cleanupDone: Promise<void> = Promise.resolve();
+  pendingCleanup: Promise<void> = Promise.resolve();
   readonly #path: string;
   readonly #rotation: RotationPolicy;
   #descriptor: number;
@@ -90,18 +90,18 @@ export class RotatedLog {
 
   /** Schedules the compression and pruning of rotated files. After a failure, the next rotation retries. */
   #scheduleCleanup(): void {
-    this.cleanupDone = this.cleanupDone.then(() => this.#pruneAndCompress()).catch(() => {});
+    this.pendingCleanup = this.pendingCleanup.then(() => this.#pruneAndCompress()).catch(() => {});
   }
 
   async #pruneAndCompress(): Promise<void> {
-    const { maxAgeMs, maxBackups, compresses } = this.#rotation;
+    const { maxAgeMs, maxRotatedFiles, compresses } = this.#rotation;
     const directory = dirname(this.#path);
     const files = new Set(await readdir(directory));
     const backups = [...new Set(Array.from(files, (file) => file.replace(/\.gz$/, "")))]
       .map((file) => ({ file, timeMs: this.#rotationTimeOf(file) }))
       .filter(({ timeMs }) => !Number.isNaN(timeMs))
       .toSorted((a, b) => b.timeMs - a.timeMs);
-    const kept = backups.slice(0, maxBackups).filter(({ timeMs }) => Date.now() - timeMs <= maxAgeMs);
+    const kept = backups.slice(0, maxRotatedFiles).filter(({ timeMs }) => Date.now() - timeMs <= maxAgeMs);
     // Deleting comes first: compressing needs free space.
     for (const { file } of backups.slice(kept.length)) {
       for (const each of [file, `${file}.gz`]) await rm(join(directory, each), { force: true });

@@ -5,9 +5,9 @@ const THROTTLE_PERIOD_MS = 10_000;
 const MAX_LINES_PER_PERIOD = 10;
 
 /** Runs a function later, without keeping the process alive. */
-export type ScheduleTimer = (run: () => void, delayMs: number) => void;
+export type SetTimeoutFunction = (run: () => void, delayMs: number) => void;
 
-const scheduleUnrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run, delayMs).unref();
+const scheduleUnrefTimer: SetTimeoutFunction = (run, delayMs) => void setTimeout(run, delayMs).unref();
 
 /**
  * Logs slow events of one kind, up to ten per 10-second period. If there were more, a summary at the end of the period
@@ -16,11 +16,11 @@ const scheduleUnrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run,
 export class SlowLog {
   readonly #log: Pick<Logger, "warn">;
   readonly #message: string;
-  readonly #scheduleTimer: ScheduleTimer;
+  readonly #scheduleTimer: SetTimeoutFunction;
   #eventsInPeriod = 0;
   #slowestUnloggedEvent: { readonly tookMs: number; readonly fields: LogFields } | null = null;
 
-  constructor(log: Pick<Logger, "warn">, message: string, later: ScheduleTimer = scheduleUnrefTimer) {
+  constructor(log: Pick<Logger, "warn">, message: string, later: SetTimeoutFunction = scheduleUnrefTimer) {
     this.#log = log;
     this.#message = message;
     this.#scheduleTimer = later;

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
  * Returns the lowest memory limit of this process's cgroups, or Infinity if there is none. Tests pass `root` to use a
  * fake /proc and /sys.
  */
-export function cgroupMemoryBytes(root: string = ""): number {
+export function cgroupMemoryLimitBytes(root: string = ""): number {
   // memory.high counts as a limit too, because above it the kernel throttles the process until it is unusable.
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
   const limits = memoryCgroupDirectories(root).flatMap((directory) =>

@@ -1,11 +1,11 @@
 /** How a process divides its file descriptors. */
 export interface FileDescriptorBudget {
   /** Descriptors reserved for files, outgoing connections and the runtime. */
-  readonly reservedDescriptors: number;
-  /** How many of the `reservedDescriptors` may be used to keep the value files of segments open. */
+  readonly reservedForOwnUse: number;
+  /** How many of the `reservedForOwnUse` may be used to keep the value files of segments open. */
   readonly maxOpenValueFiles: number;
   /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `maxIncomingConnections`. */
-  readonly peerAndProbeConnections: number;
+  readonly reservedForPeersAndProbes: number;
   /** Descriptors for incoming connections, across all ports. */
   readonly maxIncomingConnections: number;
 }
@@ -22,9 +22,9 @@ export function divideDescriptorLimit(limit: number): FileDescriptorBudget {
   const files = Math.floor(Math.min(total / 2, 256 + total / 32));
   const spareConnections = Math.floor(Math.min(total / 12, 1024));
   return {
-    reservedDescriptors: files,
+    reservedForOwnUse: files,
     maxOpenValueFiles: Math.floor(files / 2),
-    peerAndProbeConnections: spareConnections,
+    reservedForPeersAndProbes: spareConnections,
     maxIncomingConnections: Math.min(total - files - spareConnections, MAX_CONNECTIONS),
   };
 }

@@ -5,47 +5,47 @@ import { MessageWriter } from "./message-writer.ts";
 /** Shorter fields are copied, because that is cheaper than keeping a reference to them. */
 const MIN_ZERO_COPY_FIELD_BYTES = 1024;
 
-interface ReferencedField {
+interface ZeroCopyField {
   readonly range: ByteRange;
   /** How many bytes of the writer's own buffer follow this range in the message. */
-  readonly bufferedBytesAfter: number;
+  readonly bufferedBytesAfterField: number;
 }
 
-/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `startOffset` or `truncateTo`. */
-export class ChainWriter extends MessageWriter {
+/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `messageStartOffset` or `truncateTo`. */
+export class ZeroCopyMessageWriter extends MessageWriter {
   /** The referenced fields, in reverse message order. */
-  #referencedFields: ReferencedField[] = [];
-  #referencedBytes = 0;
+  #zeroCopyFields: ZeroCopyField[] = [];
+  #zeroCopyByteCount = 0;
 
   override get byteLength(): number {
-    return this.#bufferedBytes + this.#referencedBytes;
+    return this.#bufferedBytes + this.#zeroCopyByteCount;
   }
 
   /** The bytes in the writer's own buffer. Avoids `super.byteLength`, which compiles to a runtime call. */
   get #bufferedBytes(): number {
-    return this.buffer.length - this.startOffset;
+    return this.buffer.length - this.messageStartOffset;
   }
 
   override clear(): void {
     super.clear();
-    if (this.#referencedBytes > 0) [this.#referencedFields, this.#referencedBytes] = [[], 0];
+    if (this.#zeroCopyByteCount > 0) [this.#zeroCopyFields, this.#zeroCopyByteCount] = [[], 0];
   }
 
   override writeBytes(value: Uint8Array): void {
     if (value.length < MIN_ZERO_COPY_FIELD_BYTES || !Buffer.isBuffer(value)) super.writeBytes(value);
-    else this.writeRange({ bytes: value, start: 0, length: value.length });
+    else this.writeByteRange({ bytes: value, start: 0, length: value.length });
   }
 
-  override writeRange(range: ByteRange): void {
-    if (range.length < MIN_ZERO_COPY_FIELD_BYTES) return super.writeRange(range);
-    this.#referencedFields.push({ range, bufferedBytesAfter: this.#bufferedBytes });
-    this.#referencedBytes += range.length;
+  override writeByteRange(range: ByteRange): void {
+    if (range.length < MIN_ZERO_COPY_FIELD_BYTES) return super.writeByteRange(range);
+    this.#zeroCopyFields.push({ range, bufferedBytesAfterField: this.#bufferedBytes });
+    this.#zeroCopyByteCount += range.length;
   }
 
   /** Returns a copy of the message. If long fields were referenced, clears the writer so that their buffers can be freed. */
   override toBuffer(freeBytes: number): Buffer {
-    if (this.#referencedBytes === 0) return super.toBuffer(freeBytes);
-    const chain = this.#interleaveReferencedFields(this.buffer, this.startOffset);
+    if (this.#zeroCopyByteCount === 0) return super.toBuffer(freeBytes);
+    const chain = this.#interleaveZeroCopyFields(this.buffer, this.messageStartOffset);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
@@ -54,15 +54,15 @@ export class ChainWriter extends MessageWriter {
   /** Returns the message without copying its long fields. */
   toChain(): Buffer | ByteChain {
     const own = super.toBuffer(0);
-    return this.#referencedBytes === 0 ? own : this.#interleaveReferencedFields(own, 0);
+    return this.#zeroCopyByteCount === 0 ? own : this.#interleaveZeroCopyFields(own, 0);
   }
 
   /** Assembles the message by inserting the referenced fields between the buffered bytes, which start at `bytes[first]`. */
-  #interleaveReferencedFields(bytes: Buffer, first: number): ByteChain {
+  #interleaveZeroCopyFields(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;
-    for (const { range, bufferedBytesAfter } of this.#referencedFields.toReversed()) {
-      const end = bytes.length - bufferedBytesAfter;
+    for (const { range, bufferedBytesAfterField } of this.#zeroCopyFields.toReversed()) {
+      const end = bytes.length - bufferedBytesAfterField;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
     }

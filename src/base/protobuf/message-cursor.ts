@@ -1,7 +1,7 @@
 import type { ByteString } from "../byte-string.ts";
 import { RaftKvError } from "../errors.ts";
 import { sliceOrCopy } from "../slice-or-copy.ts";
-import { decodeTextAt } from "../text.ts";
+import { decodeWtf8At } from "../text.ts";
 
 /** The wire types of protobuf. */
 const WIRE_VARINT = 0;
@@ -85,11 +85,11 @@ export class MessageCursor {
       this.offset = at;
       return value;
     }
-    return this.readLongVarint();
+    return this.readVarint64();
   }
 
   /** Reads a varint. Faster than `readInteger` for fields that usually exceed 28 bits. */
-  readLongVarint(): number {
+  readVarint64(): number {
     let value = 0;
     // A negative int64 is encoded as an unsigned value near 2^64, which a double cannot hold exactly. So also sum up
     // the inverted bits, and compute a negative result from that sum.
@@ -107,21 +107,21 @@ export class MessageCursor {
   }
 
   readText(): string {
-    const start = this.#skipLengthDelimited();
-    const text = decodeTextAt(this.bytes, start, this.offset);
+    const start = this.#skipFieldAndGetContentOffset();
+    const text = decodeWtf8At(this.bytes, start, this.offset);
     if (text === null) throw malformedMessageError("a string is not valid UTF-8");
     return text;
   }
 
   /** Reads a bytes field, which need not be valid UTF-8. */
   readByteString(): ByteString {
-    const start = this.#skipLengthDelimited();
+    const start = this.#skipFieldAndGetContentOffset();
     return this.bytes.toString("latin1", start, this.offset);
   }
 
   /** Returns a cursor over a nested message. */
   readMessage(): MessageCursor {
-    const start = this.#skipLengthDelimited();
+    const start = this.#skipFieldAndGetContentOffset();
     return new MessageCursor(this.bytes, start, this.offset);
   }
 
@@ -153,7 +153,7 @@ export class MessageCursor {
 
   /** Reads the content of a length-delimited field. Long content shares memory with the message, and short content is copied. */
   readBytes(): Buffer {
-    const start = this.#skipLengthDelimited();
+    const start = this.#skipFieldAndGetContentOffset();
     return sliceOrCopy(this.bytes, start, this.offset);
   }
 
@@ -167,9 +167,9 @@ export class MessageCursor {
   skip(wireType: number): void {
     let openGroups = 0;
     for (let type = wireType; ; type = this.readInteger() & 7) {
-      if (type === WIRE_VARINT) this.readLongVarint();
+      if (type === WIRE_VARINT) this.readVarint64();
       else if (type === WIRE_FIXED64) this.advance(8);
-      else if (type === WIRE_LENGTH_DELIMITED) this.#skipLengthDelimited();
+      else if (type === WIRE_LENGTH_DELIMITED) this.#skipFieldAndGetContentOffset();
       else if (type === WIRE_FIXED32) this.advance(4);
       else if (type === WIRE_START_GROUP) openGroups += 1;
       else if (type === WIRE_END_GROUP && openGroups > 0) openGroups -= 1;
@@ -179,7 +179,7 @@ export class MessageCursor {
   }
 
   /** Skips a length-delimited field, and returns the offset of its content. */
-  #skipLengthDelimited(): number {
+  #skipFieldAndGetContentOffset(): number {
     const length = this.readInteger();
     const start = this.offset;
     this.advance(length);

@@ -24,58 +24,59 @@ const MAX_REUSED_BUFFER_BYTES = 1024 * 1024;
 export class MessageWriter {
   #bytes: Buffer;
   /** The offset of the encoded bytes, which extend to the end of the buffer. */
-  #startOffset: number;
+  #messageStartOffset: number;
 
   /** The buffer grows beyond `capacity` if necessary. */
   constructor(capacity = INITIAL_BUFFER_BYTES) {
     this.#bytes = Buffer.allocUnsafe(capacity);
-    this.#startOffset = this.#bytes.length;
+    this.#messageStartOffset = this.#bytes.length;
   }
 
   /** The size of what was written. */
   get byteLength(): number {
-    return this.#bytes.length - this.#startOffset;
+    return this.#bytes.length - this.#messageStartOffset;
   }
 
   /**
-   * The buffer that holds the encoded message, from `startOffset` to its end. The content is valid only until the
+   * The buffer that holds the encoded message, from `messageStartOffset` to its end. The content is valid only until the
    * writer is used again.
    */
   get buffer(): Buffer {
     return this.#bytes;
   }
 
-  get startOffset(): number {
-    return this.#startOffset;
+  get messageStartOffset(): number {
+    return this.#messageStartOffset;
   }
 
   /** Rolls the message back to an earlier `byteLength`. */
   truncateTo(byteLength: number): void {
-    this.#startOffset = this.#bytes.length - byteLength;
+    this.#messageStartOffset = this.#bytes.length - byteLength;
   }
 
   /** Empties the writer for the next message. */
   clear(): void {
     if (this.#bytes.length > MAX_REUSED_BUFFER_BYTES) this.#bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
-    this.#startOffset = this.#bytes.length;
+    this.#messageStartOffset = this.#bytes.length;
   }
 
   /** Redirects writing into `target`, backwards from `end`. The caller guarantees that the message fits. */
-  redirectInto(target: Buffer, end: number): void {
+  setOutputBuffer(target: Buffer, end: number): void {
     this.#bytes = target;
-    this.#startOffset = end;
+    this.#messageStartOffset = end;
   }
 
   /** Returns a copy of the message, preceded by `freeBytes` uninitialized bytes that the caller must fill. */
   toBuffer(freeBytes: number): Buffer {
-    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#startOffset);
-    this.#bytes.copy(copy, freeBytes, this.#startOffset);
+    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#messageStartOffset);
+    this.#bytes.copy(copy, freeBytes, this.#messageStartOffset);
     return copy;
   }
 
   /** Writes a varint. A negative value is encoded as a 64-bit two's complement. */
   writeInteger(value: number): void {
-    if (value >= 0 && value < 0x80 && this.#startOffset > 0) this.#bytes[--this.#startOffset] = value;
+    if (value >= 0 && value < 0x80 && this.#messageStartOffset > 0)
+      this.#bytes[--this.#messageStartOffset] = value;
     else if (value >= 0 && value < 2 ** 31) this.#writeVarint32(value | 0);
     else this.#writeVarint64(value);
   }
@@ -107,7 +108,7 @@ export class MessageWriter {
     this.#bytes.set(value, at);
   }
 
-  writeRange({ bytes, start, length }: ByteRange): void {
+  writeByteRange({ bytes, start, length }: ByteRange): void {
     const at = this.reserve(length);
     bytes.copy(this.#bytes, at, start, start + length);
   }
@@ -158,9 +159,9 @@ export class MessageWriter {
   }
 
   /** Writes a byte range as a field, including its tag. An empty range is omitted. */
-  writeRangeField(number: number, range: ByteRange): void {
+  writeByteRangeField(number: number, range: ByteRange): void {
     if (range.length === 0) return;
-    this.writeRange(range);
+    this.writeByteRange(range);
     this.writeInteger(range.length);
     this.writeInteger(bytesTag(number));
   }
@@ -183,16 +184,16 @@ export class MessageWriter {
 
   /** Prepends `byteLength` bytes for the caller to fill, and returns their offset in `buffer`. */
   reserve(byteLength: number): number {
-    if (byteLength > this.#startOffset) {
-      const usedBytes = this.#bytes.length - this.#startOffset;
+    if (byteLength > this.#messageStartOffset) {
+      const usedBytes = this.#bytes.length - this.#messageStartOffset;
       const larger = Buffer.allocUnsafe(2 * (usedBytes + byteLength));
       const start = larger.length - usedBytes;
-      this.#bytes.copy(larger, start, this.#startOffset);
+      this.#bytes.copy(larger, start, this.#messageStartOffset);
       this.#bytes = larger;
-      this.#startOffset = start;
+      this.#messageStartOffset = start;
     }
-    this.#startOffset -= byteLength;
-    return this.#startOffset;
+    this.#messageStartOffset -= byteLength;
+    return this.#messageStartOffset;
   }
 }
 

@@ -11,7 +11,7 @@ export function zod(): ZodBuilders {
   return (require("./builders.ts") as { readonly builders: ZodBuilders }).builders;
 }
 
-export function lazyShape<Shape extends z.ZodType>(build: (z: ZodBuilders) => Shape): () => Shape {
+export function lazyZodSchema<Shape extends z.ZodType>(build: (z: ZodBuilders) => Shape): () => Shape {
   let shape: Shape | undefined;
   return () => (shape ??= build(zod()));
 }

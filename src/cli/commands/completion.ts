@@ -1,6 +1,6 @@
 /** `raftkv completion`: scripts that complete commands and options, generated from their definitions. */
 import { oneOf } from "../../base/config/value-reader.ts";
-import { argument, command, type CliCommand } from "../shared/command.ts";
+import { argument, defineCommand, type CliCommand } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
 
 /**
@@ -19,7 +19,7 @@ interface CompletionRule {
 const SCRIPT_BUILDERS = { bash: bashScript, zsh: zshScript, fish: fishScript };
 
 export function completionCommand(commands: () => readonly CliCommand[]): CliCommand {
-  return command({
+  return defineCommand({
     name: "completion",
     summary: "Print a script that completes commands and options in a shell",
     arguments: { shell: argument(oneOf(["bash", "zsh", "fish"]), "bash, zsh or fish") },

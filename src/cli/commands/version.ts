@@ -1,6 +1,6 @@
-import { MAX_SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import { NEWEST_FILE_FORMAT } from "../../engine/storage/raised-format.ts";
-import { command } from "../shared/command.ts";
+import { defineCommand } from "../shared/command.ts";
 import { successResult } from "../shared/result.ts";
 
 /** Set by release/compile.sh. The commit is "" for a build outside a git checkout. */
@@ -9,24 +9,24 @@ declare const BUILD_COMMIT: string | undefined;
 declare const BUILD_COMPILER: string | undefined;
 
 export const RAFTKV_VERSION = typeof BUILD_VERSION === "string" ? BUILD_VERSION : "dev";
-const COMMIT = typeof BUILD_COMMIT === "string" && BUILD_COMMIT !== "" ? BUILD_COMMIT : null;
+const GIT_COMMIT = typeof BUILD_COMMIT === "string" && BUILD_COMMIT !== "" ? BUILD_COMMIT : null;
 const COMPILER_MODE = typeof BUILD_COMPILER === "string" ? BUILD_COMPILER : "jit";
 
-export const versionCommand = command({
+export const versionCommand = defineCommand({
   name: "version",
   summary: "Print the version",
   details:
     "The file format and the cluster version are the highest that this executable supports. " +
     'The compiler is "aot" (ahead of time) or "jit" (just in time).',
   async run() {
-    const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
+    const commit = GIT_COMMIT === null ? "" : `commit ${GIT_COMMIT}, `;
     return successResult(
-      `raftkv ${RAFTKV_VERSION} (${commit}file format ${NEWEST_FILE_FORMAT}, cluster version ${MAX_SUPPORTED_VERSION}, compiler ${COMPILER_MODE})`,
+      `raftkv ${RAFTKV_VERSION} (${commit}file format ${NEWEST_FILE_FORMAT}, cluster version ${MAX_SUPPORTED_CLUSTER_VERSION}, compiler ${COMPILER_MODE})`,
       {
         version: RAFTKV_VERSION,
-        commit: COMMIT,
+        commit: GIT_COMMIT,
         fileFormat: NEWEST_FILE_FORMAT,
-        clusterVersion: MAX_SUPPORTED_VERSION,
+        clusterVersion: MAX_SUPPORTED_CLUSTER_VERSION,
         compiler: COMPILER_MODE,
       },
     );

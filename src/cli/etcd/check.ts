@@ -11,13 +11,13 @@ import {
   type ConversionPlan,
   type ConversionFindings,
 } from "../../server/lifecycle/steps/conversion-check.ts";
-import { flag, type Parameter } from "../shared/command.ts";
+import { booleanFlag, type Parameter } from "../shared/command.ts";
 import { UsageError, type FinishedResult } from "../shared/result.ts";
 import { revisionBumpFromFlags } from "../shared/revision-bump.ts";
-import { clientLimitsFromFlags } from "./client-limits.ts";
+import { apiOptionsFromFlags } from "./client-limits.ts";
 import { dataDirectoryOf } from "./flags.ts";
 import { readEtcdSettings } from "./image/image-settings.ts";
-import { discoverIdentity } from "./peers/own-identity.ts";
+import { discoverOwnNameAndUrls } from "./peers/own-identity.ts";
 import { readInitialRootPassword, systemWithClusterSecret } from "./secrets.ts";
 import { checkFirstStartDiscoveryFlags, creationMethodFromEtcdFlags } from "./initial-cluster.ts";
 import { checkLogOutputs, withInvalidLogFlagsIgnored } from "./log-outputs.ts";
@@ -32,7 +32,7 @@ import {
 import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
 import { findServerIdInDirectory } from "../../server/lifecycle/facts/read-local.ts";
 
-export const CHECK_FLAG: Parameter<boolean> = flag(
+export const PREFLIGHT_CHECK_FLAG: Parameter<boolean> = booleanFlag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
 );
 
@@ -49,13 +49,15 @@ export function isCheckFlag(arg: string): boolean {
 
 /** Runs --check. The exit code is 1 if a start would be refused. Startup warnings go to stderr. */
 export async function dryRunStartup(args: readonly string[]): Promise<FinishedResult> {
-  configureLogging("warn", { descriptors: [STDERR], format: "console" });
+  configureLogging("warn", { fileDescriptors: [STDERR], format: "console" });
   const findings: ConversionFindings = { refusals: [], warnings: [] };
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
   const given = await tryStartupCheck(findings, () => readEtcdSettings(flagArgs, process.env));
   if (given === null) return findingsToCliResult(findings, EMPTY_CONVERSION_PLAN);
   const identity = await tryStartupCheck(findings, () =>
-    checkFirstStartDiscoveryFlags(given, dataDirectoryOf(given.flags)).then(() => discoverIdentity(given)),
+    checkFirstStartDiscoveryFlags(given, dataDirectoryOf(given.flags)).then(() =>
+      discoverOwnNameAndUrls(given),
+    ),
   );
   const withSecret =
     identity && (await tryStartupCheck(findings, () => systemWithClusterSecret(identity, process.env)));
@@ -80,7 +82,7 @@ async function checkFlagsAndDetectPeerAuth(
     () => withInvalidLogFlagsIgnored(settings, checkLogOutputs),
     () => readInitialRootPassword(settings.flags, process.env),
     () => revisionBumpFromFlags(settings.flags),
-    () => withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, clientLimitsFromFlags),
+    () => withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags),
   ])
     await tryStartupCheck<unknown>(findings, step);
   const needsCertificates = await tryStartupCheck(findings, () =>
@@ -106,7 +108,7 @@ async function checkDataDirectory(
     const directory = {
       fs,
       path,
-      logDirectory: flags["wal-dir"],
+      walDirectory: flags["wal-dir"],
       forcesNewCluster: flags["force-new-cluster"],
     };
     return checkConversion({ ...directory, provesMembers: authenticatesPeers }, findings);

@@ -10,7 +10,7 @@ import type { EtcdFlags } from "./flag-table.ts";
 const DEFAULT_TOKEN_TTL_SECONDS = 300;
 
 /** Converts the limit and token flags to server options. Rejects with RaftKvError for unusable JWT keys. */
-export async function clientLimitsFromFlags(
+export async function apiOptionsFromFlags(
   flags: EtcdFlags,
 ): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "bcryptCost" | "servesJson">> {
   const maxBytes = Math.min(flags["max-request-bytes"], MAX_CONFIGURABLE_REQUEST_BYTES);

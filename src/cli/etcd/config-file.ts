@@ -10,7 +10,7 @@ export interface RawSetting {
   /** The value, as it would be typed after the flag. */
   readonly valueText: string;
   /** Where the setting came from, for error messages. */
-  readonly source: string;
+  readonly originDescription: string;
   /** If true, an invalid value is logged instead of preventing the start (see legacy/tolerance.ts). */
   readonly isTolerated?: boolean;
 }
@@ -18,28 +18,28 @@ export interface RawSetting {
 const FLAG_DEFINITIONS: Parameters = SUPPORTED_FLAGS;
 
 /** For each section of the config file, a function that maps a key of the section to a flag name. */
-const SECTION_KEY_TO_FLAG: ReadonlyMap<string, (key: string) => string> = new Map([
+const KEY_TO_FLAG_NAME_BY_SECTION: ReadonlyMap<string, (key: string) => string> = new Map([
   [
     "client-transport-security",
-    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${addCertPrefixIfAllowlist(key)}` : key),
+    (key) => (/^(?:allowed-|crl-)/.test(key) ? `client-${tlsKeyToFlagSuffix(key)}` : key),
   ],
-  ["peer-transport-security", (key) => `peer-${addCertPrefixIfAllowlist(key)}`],
+  ["peer-transport-security", (key) => `peer-${tlsKeyToFlagSuffix(key)}`],
   ["socket-options", (key) => `socket-${key}`],
   ["discovery-config", (key) => `discovery-${key}`],
 ]);
 
-function addCertPrefixIfAllowlist(key: string): string {
+function tlsKeyToFlagSuffix(key: string): string {
   return key.startsWith("allowed-") ? `cert-${key}` : key;
 }
 
 /** Returns the settings of a config file: first the top-level keys, and then the keys of nested sections. Throws UsageError. */
 export function settingsInFile(path: string): readonly RawSetting[] {
-  const entries = lowercasedEntries(parseConfigFile(path), path);
-  const plain = entries.filter(([key]) => !SECTION_KEY_TO_FLAG.has(key));
+  const entries = entriesWithLowercaseKeys(parseConfigFile(path), path);
+  const plain = entries.filter(([key]) => !KEY_TO_FLAG_NAME_BY_SECTION.has(key));
   const nested = entries.flatMap(([section, content]) => {
-    const nameOf = SECTION_KEY_TO_FLAG.get(section);
+    const nameOf = KEY_TO_FLAG_NAME_BY_SECTION.get(section);
     if (nameOf === undefined) return [];
-    return lowercasedEntries(content, `${section} in ${path}`).map(([key, value]) =>
+    return entriesWithLowercaseKeys(content, `${section} in ${path}`).map(([key, value]) =>
       yamlValueToSetting(nameOf(key), value, `${section}.${key} in ${path}`),
     );
   });
@@ -61,7 +61,7 @@ function parseConfigFile(path: string): unknown {
 }
 
 /** Returns a mapping's entries with lowercased keys, because etcd matches keys case-insensitively. */
-function lowercasedEntries(
+function entriesWithLowercaseKeys(
   value: unknown,
   source: string,
 ): readonly (readonly [key: string, value: unknown])[] {
@@ -77,14 +77,14 @@ function yamlValueToSetting(name: string, value: unknown, source: string): RawSe
   const items = [value ?? []].flat();
   if (items.some((item) => typeof item === "object")) {
     if (parameter !== undefined) throw new UsageError(`${source} must be a value or a list of values`);
-    return { name, valueText: JSON.stringify(value), source };
+    return { name, valueText: JSON.stringify(value), originDescription: source };
   }
   const text = items.join(",").trim();
   if (parameter?.placeholder === "DURATION" && /^\d+$/.test(text))
-    return { name, valueText: `${text}ns`, source };
+    return { name, valueText: `${text}ns`, originDescription: source };
   // etcd parses YAML 1.1, in which yes, no, on, off, y and n are also booleans.
   if (parameter?.placeholder === null && /^(?:y|yes|on|n|no|off)$/i.test(text)) {
-    return { name, valueText: String(/^(?:y|on)/i.test(text)), source };
+    return { name, valueText: String(/^(?:y|on)/i.test(text)), originDescription: source };
   }
-  return { name, valueText: text, source };
+  return { name, valueText: text, originDescription: source };
 }

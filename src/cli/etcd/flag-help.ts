@@ -20,7 +20,7 @@ export const ETCD_FLAGS_HELP_TEXT: string = [
   "A link named etcd to this executable does the same. Each flag can also be a variable, such as ETCD_DATA_DIR, or a key in " +
     "--config-file, and can have the prefix experimental-. config.ini is not read.",
   ...REFUSED_FLAGS.map(
-    (row) => `Refused: ${flagSpellingsInGroup(row).join(", ")}. Instead, ${row.alternativeAdvice}.`,
+    (row) => `Refused: ${flagSpellingsInGroup(row).join(", ")}. Instead, ${row.whatToDoInstead}.`,
   ),
   ...IGNORED_FLAGS.map((row) => `No effect: ${flagSpellingsInGroup(row).join(", ")} (${row.reason}).`),
 ].join("\n\n");

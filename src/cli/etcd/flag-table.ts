@@ -5,12 +5,12 @@
 import { COMPACTION_MODES, retentionValueReader } from "../../base/config/retention.ts";
 import { goDurationMsReader, oneOf } from "../../base/config/value-reader.ts";
 import { RESTORE_OPTIONS } from "../shared/archive/restore-options.ts";
-import { flag, option, type Parameter, type Parameters, type ValuesOf } from "../shared/command.ts";
+import { booleanFlag, option, type Parameter, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { REVISION_BUMP_OPTIONS } from "../shared/revision-bump.ts";
 import { filePathReader } from "../shared/values.ts";
 import {
   clientUrlsReader,
-  goIntegerReader,
+  goStyleIntegerReader,
   shortTextReader,
   etcdLogLevelReader,
   regexReader,
@@ -20,7 +20,7 @@ import {
   quotaBytesReader,
   textListReader,
   tlsVersionReader,
-  authTokenReader,
+  authTokenFlagReader,
 } from "./flag-values.ts";
 
 export type EtcdFlags = ValuesOf<typeof SUPPORTED_FLAGS>;
@@ -30,36 +30,36 @@ export interface ParsedEtcdSettings {
   /** Maps each given flag to where it was set, such as "--data-dir" or "ETCD_DATA_DIR". */
   readonly sourceByFlag: ReadonlyMap<string, string>;
   /** The ETCD_* variables that match no flag. */
-  readonly unknownVariables: readonly string[];
+  readonly unknownEnvVariables: readonly string[];
   /** The names of the settings that have no effect, grouped by reason. */
   readonly ignoredFlagsByReason: ReadonlyMap<string, readonly string[]>;
   /** The names of settings whose invalid values are only logged (legacy/tolerance.ts). */
   readonly flagsIgnoredIfInvalid: ReadonlySet<string>;
   /** An error that prevents the start only if the member has no data yet; null if there is none. */
-  readonly firstStartError: string | null;
+  readonly errorIfFirstStart: string | null;
 }
 
 function defaultTrueFlag(help: string): Parameter<boolean> {
-  return { ...flag(help), default: "true" };
+  return { ...booleanFlag(help), default: "true" };
 }
 
 /** Declares a boolean flag whose value is null when it is not given. */
-function defaultNullFlag(help: string): Parameter<boolean | null> {
-  return { ...flag(help), read: (text) => (text === null ? null : true) };
+function nullableBooleanFlag(help: string): Parameter<boolean | null> {
+  return { ...booleanFlag(help), read: (text) => (text === null ? null : true) };
 }
 
 /** The flags that only RaftKV has. Unlike etcd's flags, they still apply with --config-file, so they need not be added to it. */
 export const NON_ETCD_FLAGS = {
-  insecure: flag("Not in etcd: let other machines connect without a certificate"),
-  "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),
-  rejoin: flag(
+  insecure: booleanFlag("Not in etcd: let other machines connect without a certificate"),
+  "allow-weak-certificates": booleanFlag("Not in etcd: accept certificates with SHA-1 or short keys"),
+  rejoin: booleanFlag(
     "Not in etcd: create the files of this member again after its disk was lost, while a majority is running",
   ),
-  "no-accounting": flag('Not in etcd: do not count the load of clients and prefixes for "raftkv top"'),
-  "auto-rejoin": flag(
+  "no-accounting": booleanFlag('Not in etcd: do not count the load of clients and prefixes for "raftkv top"'),
+  "auto-rejoin": booleanFlag(
     "Not in etcd: rejoin without a command if this member has no data, and a running cluster knows it",
   ),
-  "auto-join": flag(
+  "auto-join": booleanFlag(
     "Not in etcd: bootstrap, join or rejoin the cluster, with the same flags at all members. --name defaults to the short host name",
   ),
   "stateful-set": option(
@@ -93,8 +93,10 @@ export const NON_ETCD_FLAGS = {
     filePathReader,
     "Not in etcd: enable authentication in a new cluster, with this password for root, if not in ETCD_ROOT_PASSWORD",
   ),
-  "require-auth": flag("Not in etcd: refuse calls at the client ports while authentication is disabled"),
-  "await-standby": flag(
+  "require-auth": booleanFlag(
+    "Not in etcd: refuse calls at the client ports while authentication is disabled",
+  ),
+  "await-standby": booleanFlag(
     'Not in etcd: refuse clients of a new cluster until "raftkv follow run" has connected to a peer port',
   ),
   restore: option(
@@ -162,30 +164,30 @@ export const SUPPORTED_FLAGS = {
     "The same for all members of a new cluster",
     "etcd-cluster",
   ),
-  "force-new-cluster": flag("Make this member a cluster of one, with all its data"),
-  "max-learners": option("N", goIntegerReader(0), "Refuse to add more learners than this"),
-  "max-txn-ops": option("N", goIntegerReader(0), "Refuse transactions with more operations", "128"),
+  "force-new-cluster": booleanFlag("Make this member a cluster of one, with all its data"),
+  "max-learners": option("N", goStyleIntegerReader(0), "Refuse to add more learners than this"),
+  "max-txn-ops": option("N", goStyleIntegerReader(0), "Refuse transactions with more operations", "128"),
   "max-request-bytes": option(
     "BYTES",
-    goIntegerReader(1),
+    goStyleIntegerReader(1),
     "Refuse larger writes and transactions",
     "1572864",
   ),
   "auth-token": option(
     "KIND",
-    authTokenReader,
+    authTokenFlagReader,
     "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m",
     "simple",
   ),
   "auth-token-ttl": option(
     "SECONDS",
-    goIntegerReader(0),
+    goStyleIntegerReader(0),
     "Expire a simple token after this idle time. If not given, it lasts 24 hours",
   ),
-  "bcrypt-cost": option("N", goIntegerReader(0), "The cost of new password hashes, from 4 to 31", "10"),
+  "bcrypt-cost": option("N", goStyleIntegerReader(0), "The cost of new password hashes, from 4 to 31", "10"),
   "snapshot-count": option(
     "N",
-    goIntegerReader(0),
+    goStyleIntegerReader(0),
     "Take a snapshot after this many log entries, or up to an eighth earlier; 0: RaftKV decides",
   ),
   "auto-compaction-mode": option(
@@ -208,13 +210,13 @@ export const SUPPORTED_FLAGS = {
   ),
   "heartbeat-interval": option(
     "MS",
-    goIntegerReader(1, 50_000),
+    goStyleIntegerReader(1, 50_000),
     "Time between the heartbeats of a leader",
     "100",
   ),
   "election-timeout": option(
     "MS",
-    goIntegerReader(1, 50_000),
+    goStyleIntegerReader(1, 50_000),
     "Wait this long for a heartbeat, or up to twice as long",
     "1000",
   ),
@@ -254,7 +256,7 @@ export const SUPPORTED_FLAGS = {
     oneOf(["json", "console"]),
     "json or console. If not given, console at a terminal",
   ),
-  "enable-log-rotation": flag("Begin a new file when the one in --log-outputs is full"),
+  "enable-log-rotation": booleanFlag("Begin a new file when the one in --log-outputs is full"),
   "log-rotation-config-json": option(
     "JSON",
     { expected: "JSON", read: (text) => text },
@@ -263,8 +265,8 @@ export const SUPPORTED_FLAGS = {
   "cert-file": option("FILE", filePathReader, "The certificate for client URLs with https"),
   "key-file": option("FILE", filePathReader, "The key of --cert-file"),
   "trusted-ca-file": option("FILE", filePathReader, "Serve only clients with a certificate of these CAs"),
-  "client-cert-auth": flag("Refuse to start without --trusted-ca-file"),
-  "auto-tls": flag("Create a certificate if there is no --cert-file"),
+  "client-cert-auth": booleanFlag("Refuse to start without --trusted-ca-file"),
+  "auto-tls": booleanFlag("Create a certificate if there is no --cert-file"),
   "client-cert-file": option(
     "FILE",
     filePathReader,
@@ -289,8 +291,8 @@ export const SUPPORTED_FLAGS = {
   "peer-cert-file": option("FILE", filePathReader, "The certificate for connections between members"),
   "peer-key-file": option("FILE", filePathReader, "The key of --peer-cert-file"),
   "peer-trusted-ca-file": option("FILE", filePathReader, "The CAs that sign the certificates of members"),
-  "peer-client-cert-auth": flag("Refuse to start without --peer-trusted-ca-file"),
-  "peer-auto-tls": flag("Create a certificate if there is no --peer-cert-file, and verify no member"),
+  "peer-client-cert-auth": booleanFlag("Refuse to start without --peer-trusted-ca-file"),
+  "peer-auto-tls": booleanFlag("Create a certificate if there is no --peer-cert-file, and verify no member"),
   "peer-client-cert-file": option(
     "FILE",
     filePathReader,
@@ -308,7 +310,7 @@ export const SUPPORTED_FLAGS = {
     textListReader,
     "Serve only members whose certificate is valid for one of these hosts",
   ),
-  "peer-skip-client-san-verification": defaultNullFlag(
+  "peer-skip-client-san-verification": nullableBooleanFlag(
     "Do not compare a peer's certificate with its source address. On by default, except in members converted from etcd",
   ),
   "tls-min-version": option(
@@ -329,7 +331,7 @@ export const SUPPORTED_FLAGS = {
     textListReader,
     "Without TLS, answer only HTTP requests for these hosts; *: all",
   ),
-  version: flag("Print the version of etcd whose API this is"),
+  version: booleanFlag("Print the version of etcd whose API this is"),
   ...NON_ETCD_FLAGS,
 } satisfies Parameters;
 
@@ -464,7 +466,7 @@ export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
 ];
 
 export interface RefusedFlagGroup {
-  readonly alternativeAdvice: string;
+  readonly whatToDoInstead: string;
   readonly options?: readonly string[];
   /** Values that disable the unsupported feature. A flag with such a value is not refused. */
   readonly disablingValues?: readonly string[];
@@ -476,13 +478,13 @@ export interface RefusedFlagGroup {
 /** Unsupported flags and subcommands that prevent the member from starting. */
 export const REFUSED_FLAGS: readonly RefusedFlagGroup[] = [
   {
-    alternativeAdvice:
+    whatToDoInstead:
       "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",
     ignoreReasonIfDataExists: "discovery is not supported, and a member that has data does not need it",
     options: ["discovery", "discovery-endpoints", "discovery-token"],
   },
   {
-    alternativeAdvice:
+    whatToDoInstead:
       "give clients the URLs of the members, each of which serves every call, or keep etcd's own program for this",
     options: ["proxy"],
     // A YAML parser may read `proxy: off` as false.

@@ -1,6 +1,6 @@
 /** Parsers for the values of etcd's flags. They accept every spelling that etcd accepts. */
 import { formatUrl, parseUrl, type ServerUrl } from "../../base/config/peers.ts";
-import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
+import { JWT_SIGNING_ALGORITHMS, type AuthTokenSettings } from "../../base/config/token-kind.ts";
 import {
   goDurationMsReader,
   caseInsensitive,
@@ -114,7 +114,7 @@ export const shortTextReader: ValueReader<string> = {
 };
 
 /** Parses an integer in Go syntax, where 0x10, 0o20, 020, 0b10000 and 1_6 all mean 16. */
-function parseGoInteger(text: string): number | null {
+function parseGoStyleInteger(text: string): number | null {
   const [, sign, digits] = /^([+-]?)(\d(?:_?[\da-fox])*)$/i.exec(text) ?? [];
   if (digits === undefined || /^\d[\d_]*e/i.test(digits)) return null;
   const value = Number(digits.replaceAll("_", "").replace(/^0(?=\d)/, "0o"));
@@ -123,11 +123,11 @@ function parseGoInteger(text: string): number | null {
 }
 
 /** Returns a reader of Go integers from `min` to `max`. Values are clamped to Number.MAX_SAFE_INTEGER. */
-export function goIntegerReader(min: number, max: number = Infinity): ValueReader<number> {
+export function goStyleIntegerReader(min: number, max: number = Infinity): ValueReader<number> {
   return {
     expected: max === Infinity ? `an integer of at least ${min}` : `an integer from ${min} to ${max}`,
     read(text) {
-      const value = parseGoInteger(text);
+      const value = parseGoStyleInteger(text);
       return value === null || value < min || value > max ? null : Math.min(value, Number.MAX_SAFE_INTEGER);
     },
   };
@@ -140,7 +140,7 @@ export function goIntegerReader(min: number, max: number = Infinity): ValueReade
 export const quotaBytesReader: ValueReader<number> = {
   expected: "a number of bytes",
   read(text) {
-    const value = goIntegerReader(-Infinity).read(text);
+    const value = goStyleIntegerReader(-Infinity).read(text);
     return value === null ? null : Math.max(0, value);
   },
 };
@@ -161,15 +161,15 @@ export const tlsVersionReader: ValueReader<"TLS1.2" | "TLS1.3"> = oneOf(["TLS1.2
 
 const DEFAULT_JWT_TTL = "5m";
 
-export const authTokenReader: ValueReader<TokenKind> = {
-  expected: `simple, or jwt,sign-method=METHOD,priv-key=FILE[,pub-key=FILE][,ttl=5m] with one of ${JWT_METHODS.join(", ")}`,
+export const authTokenFlagReader: ValueReader<AuthTokenSettings> = {
+  expected: `simple, or jwt,sign-method=METHOD,priv-key=FILE[,pub-key=FILE][,ttl=5m] with one of ${JWT_SIGNING_ALGORITHMS.join(", ")}`,
   read(text) {
     const [kind, ...parts] = text.split(",");
     const pairs = parts.map((part) => part.split("="));
     const options = new Map(pairs.map(([name, value]) => [name, value]));
     if (options.size < pairs.length || pairs.some((pair) => pair.length !== 2)) return null;
     if (kind === "simple") return { kind };
-    const method = oneOf(JWT_METHODS).read(options.get("sign-method") ?? "");
+    const method = oneOf(JWT_SIGNING_ALGORITHMS).read(options.get("sign-method") ?? "");
     const lifetimeMs = goDurationMsReader.read(options.get("ttl") || DEFAULT_JWT_TTL);
     const [privateKeyPath, publicKeyPath] = [options.get("priv-key") || null, options.get("pub-key") || null];
     if (kind !== "jwt" || method === null || lifetimeMs === null) return null;

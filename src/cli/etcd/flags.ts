@@ -13,7 +13,7 @@ import {
   type ParsedEtcdSettings,
 } from "./flag-table.ts";
 import {
-  FORMERLY_IGNORED_SWITCHES,
+  FORMERLY_IGNORED_BOOLEAN_FLAGS,
   isFormerlyIgnoredFlag,
   isFormerlyIgnoredVariable,
   countsAsUnsetVariable,
@@ -85,7 +85,7 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
   const unused = [
     ...(flags["auto-join"] ? flagsIgnoredByAutoJoin(values) : []),
     ...unusable,
-    ...given.values().flatMap(ignoredNamesWithReasons),
+    ...given.values().flatMap(ignoredSettingsWithReasons),
     ...outer
       .values()
       .filter((setting) => !isKept(setting))
@@ -103,12 +103,14 @@ export function readFlags(args: readonly string[], environment: EnvVariables): P
     sourceByFlag: new Map(
       given
         .values()
-        .flatMap(({ name, valueText, source }) => (valueText === "" ? [] : [[name, source] as const])),
+        .flatMap(({ name, valueText, originDescription }) =>
+          valueText === "" ? [] : [[name, originDescription] as const],
+        ),
     ),
-    unknownVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
+    unknownEnvVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
     ignoredFlagsByReason: ignored,
     flagsIgnoredIfInvalid: tolerated,
-    firstStartError: refusals.find(Boolean) ?? discoverySrvError(flags),
+    errorIfFirstStart: refusals.find(Boolean) ?? discoverySrvError(flags),
   };
 }
 
@@ -134,7 +136,7 @@ function dropInvalidLegacySettings(
 ): readonly (readonly [name: string, reason: string])[] {
   return [...given.values()].flatMap((setting) => {
     try {
-      ignoredNamesWithReasons(setting);
+      ignoredSettingsWithReasons(setting);
       parseFlagValues(new Map([[setting.name, setting]]));
       return [];
     } catch (error) {
@@ -184,7 +186,7 @@ function* settingsFromEnvironment(environment: EnvVariables): Generator<RawSetti
     yield {
       name,
       valueText: text,
-      source: variable,
+      originDescription: variable,
       isTolerated: isFormerlyIgnoredVariable(withoutExperimentalPrefix(name)),
     };
   }
@@ -193,7 +195,7 @@ function* settingsFromEnvironment(environment: EnvVariables): Generator<RawSetti
 function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> {
   const refused = REFUSED_FLAGS.find(({ subcommands }) => subcommands?.includes(args[0] ?? ""));
   if (refused !== undefined)
-    throw new UsageError(`"etcd ${args[0]}" is not supported: ${refused.alternativeAdvice}`);
+    throw new UsageError(`"etcd ${args[0]}" is not supported: ${refused.whatToDoInstead}`);
   const rest = args.values();
   for (const arg of rest) {
     const word = arg === "--" ? rest.next().value : arg;
@@ -210,10 +212,10 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
     }
     const isSwitch =
       BOOLEAN_FLAGS.has(withoutExperimentalPrefix(name)) ||
-      FORMERLY_IGNORED_SWITCHES.test(withoutExperimentalPrefix(name));
+      FORMERLY_IGNORED_BOOLEAN_FLAGS.test(withoutExperimentalPrefix(name));
     const text = value ?? (isSwitch ? "true" : rest.next().value);
     if (text === undefined) throw new UsageError(`--${name} needs a value`);
-    yield { name, valueText: text, source: `--${name}`, isTolerated };
+    yield { name, valueText: text, originDescription: `--${name}`, isTolerated };
   }
 }
 
@@ -221,10 +223,12 @@ function* settingsFromArguments(args: readonly string[]): Generator<RawSetting> 
  * Returns a [name, reason] pair if the setting is ignored, and no pair if it takes effect. For --feature-gates, returns
  * one pair for each gate. Throws UsageError if the setting is refused.
  */
-function ignoredNamesWithReasons(setting: RawSetting): readonly (readonly [name: string, reason: string])[] {
-  const { name, valueText, source } = setting;
+function ignoredSettingsWithReasons(
+  setting: RawSetting,
+): readonly (readonly [name: string, reason: string])[] {
+  const { name, valueText, originDescription } = setting;
   if (valueText === "" || Object.hasOwn(FLAG_DEFINITIONS, name)) return [];
-  if (name === FEATURE_GATES_FLAG) return parseIgnoredFeatureGates(valueText, source);
+  if (name === FEATURE_GATES_FLAG) return parseIgnoredFeatureGates(valueText, originDescription);
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
   if (refused === undefined)
     return [[name, IGNORE_REASON_BY_FLAG.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
@@ -234,10 +238,10 @@ function ignoredNamesWithReasons(setting: RawSetting): readonly (readonly [name:
   throw new UsageError(refusal);
 }
 
-function unsupportedFlagMessage({ name, valueText, source }: RawSetting): string | null {
+function unsupportedFlagMessage({ name, valueText, originDescription }: RawSetting): string | null {
   const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
   if (refused === undefined || valueText === "" || refused.disablingValues?.includes(valueText)) return null;
-  return `${source} is not supported: ${refused.alternativeAdvice}`;
+  return `${originDescription} is not supported: ${refused.whatToDoInstead}`;
 }
 
 function parseIgnoredFeatureGates(
@@ -256,13 +260,16 @@ function parseIgnoredFeatureGates(
 
 function parseFlagValues(given: ReadonlyMap<string, RawSetting>): EtcdFlags {
   const values = Object.entries(FLAG_DEFINITIONS).map(([name, parameter]) => {
-    const { valueText, source } = given.get(name) ?? { valueText: "", source: `--${name}` };
+    const { valueText, originDescription } = given.get(name) ?? {
+      valueText: "",
+      originDescription: `--${name}`,
+    };
     const value = valueText || parameter.default;
     return [
       name,
       BOOLEAN_FLAGS.has(name) && value !== null
-        ? parseBooleanSetting({ name, valueText: value, source })
-        : parameter.read(value, source),
+        ? parseBooleanSetting({ name, valueText: value, originDescription })
+        : parameter.read(value, originDescription),
     ];
   });
   const flags: EtcdFlags = Object.fromEntries(values);
@@ -279,7 +286,7 @@ const BOOLEAN_PATTERN = /^(?:[01tf]|true|false)$/i;
 
 function parseBooleanSetting(setting: RawSetting | undefined): boolean {
   if (setting === undefined || setting.valueText === "") return false;
-  const { valueText, source } = setting;
+  const { valueText, originDescription } = setting;
   if (BOOLEAN_PATTERN.test(valueText)) return /^[1t]/i.test(valueText);
-  throw new UsageError(`${source} must be true or false, not ${JSON.stringify(valueText)}`);
+  throw new UsageError(`${originDescription} must be true or false, not ${JSON.stringify(valueText)}`);
 }

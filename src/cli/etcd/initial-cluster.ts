@@ -10,7 +10,7 @@ import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { listWalFiles } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
-import { detectArchiveSource } from "../shared/archive/restore-options.ts";
+import { detectArchiveToRestore } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { revisionBumpFromFlags } from "../shared/revision-bump.ts";
 import type { NamedUrl } from "./flags.ts";
@@ -19,8 +19,8 @@ import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
 import { findServerIdInDirectory } from "../../server/lifecycle/facts/read-local.ts";
 import type {
   MemberCreationMethod,
-  ManualIntent,
-  ClusterOrigin,
+  ManualMembershipIntent,
+  ClusterTokenAndBackup,
 } from "../../server/lifecycle/model/intent.ts";
 import type { PendingEtcdConversion } from "../../server/options.ts";
 
@@ -35,7 +35,7 @@ export async function prepareEtcdConversion(
 ): Promise<PendingEtcdConversion | null> {
   if (!(await needsConversion(new OsFileSystem(), directory))) return null;
   warnNotRestored(
-    withoutBumpUnlessForRestore(flags),
+    flagsThatApplyToRestore(flags),
     `${directory} has data of etcd, which is converted. A restore needs an empty --data-dir`,
   );
   const etcd = await openEtcdDirectory(new OsFileSystem(), directory, flags["wal-dir"] ?? undefined);
@@ -50,7 +50,7 @@ export async function manualIntentFromFlags(
   flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
-): Promise<ManualIntent> {
+): Promise<ManualMembershipIntent> {
   // This call also validates --bump-revision, --mark-compacted and --at, even if this start will not use them.
   const { revisionBump } = bootstrapSourceFromFlags(flags);
   const listed = initialClusterUrls(flags).filter(({ name }) => name === flags.name);
@@ -59,8 +59,8 @@ export async function manualIntentFromFlags(
     kind: "manual",
     id: null,
     ownAddresses: [...new Set([...listed, ...advertised].map(formatAddress))],
-    creationMethod: await creationMethodIfNoData(withoutBumpUnlessForRestore(flags), directory, stop),
-    rejoinsIfListed: flags["auto-rejoin"],
+    creationMethod: await creationMethodIfNoData(flagsThatApplyToRestore(flags), directory, stop),
+    rejoinsIfListedByCluster: flags["auto-rejoin"],
     forceNewCluster: flags["force-new-cluster"] ? { revisionBump } : null,
   };
 }
@@ -69,7 +69,7 @@ export async function manualIntentFromFlags(
  * Clears --bump-revision and --mark-compacted if they were given for --force-new-cluster and not for --restore. Both
  * operations use these two flags, so leaving them set would look like a request to restore.
  */
-function withoutBumpUnlessForRestore(flags: EtcdFlags): EtcdFlags {
+function flagsThatApplyToRestore(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
 }
@@ -125,13 +125,13 @@ export async function creationMethodFromEtcdFlags(
     id,
     members,
     origin: bootstrapSourceFromFlags(flags),
-    flagsThatMustMatch: "flags",
+    flagNamesForMismatchError: "flags",
   };
 }
 
 /** Returns what a new cluster starts from: its token, backup and revision bump. Throws UsageError. */
-export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
-  const archive = detectArchiveSource(flags.restore, flags, "--restore ARCHIVE");
+export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterTokenAndBackup {
+  const archive = detectArchiveToRestore(flags.restore, flags, "--restore ARCHIVE");
   return {
     token: flags["initial-cluster-token"],
     backupPath: flags.restore,
@@ -145,11 +145,11 @@ export function bootstrapSourceFromFlags(flags: EtcdFlags): ClusterOrigin {
  * make each member bootstrap a separate cluster.
  */
 export async function checkFirstStartDiscoveryFlags(
-  { firstStartError }: ParsedEtcdSettings,
+  { errorIfFirstStart }: ParsedEtcdSettings,
   directory: string,
 ): Promise<void> {
-  if (firstStartError !== null && !(await directoryHasMemberData(directory)))
-    throw new UsageError(firstStartError);
+  if (errorIfFirstStart !== null && !(await directoryHasMemberData(directory)))
+    throw new UsageError(errorIfFirstStart);
 }
 
 export async function directoryHasMemberData(directory: string): Promise<boolean> {
@@ -175,7 +175,7 @@ async function requireUrlInInitialCluster(
   const others = listed.filter(({ port, socketPath }) => port === url.port && socketPath === undefined);
   const hosts = others.length === 0 ? [] : [url, ...others].map(({ host }) => host);
   for (const giveUpAtMs = performance.now() + DNS_WAIT_TIMEOUT_MS; ; await Bun.sleep(DNS_RETRY_DELAY_MS)) {
-    const found = await Promise.all(hosts.map((host) => OS_NAME_SERVICE.addressesOf(host)));
+    const found = await Promise.all(hosts.map((host) => OS_NAME_SERVICE.lookUp(host)));
     const [own = [], ...rest] = found;
     if (rest.flat().some((address) => own.includes(address))) return;
     const unknown = hosts.filter((_, at) => found[at]?.length === 0);

@@ -3,7 +3,7 @@ import { accessSync, constants, existsSync, openSync } from "node:fs";
 import { dirname } from "node:path";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
-import { RotatedLog, type RotationPolicy } from "../../base/observability/rotated-log.ts";
+import { RotatingLogWriter, type RotationPolicy } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
 import { withInvalidFlagsIgnored } from "../legacy/tolerance.ts";
 import type { EtcdFlags, ParsedEtcdSettings } from "./flag-table.ts";
@@ -40,13 +40,15 @@ export function withInvalidLogFlagsIgnored<T>(
 
 /** Opens the configured log targets. Throws UsageError or RaftKvError "io". */
 export function openLogOutputs(flags: EtcdFlags): LogOutputs {
-  const [{ streamFds, files, rotation }, format] = [parseLogTargets(flags), flags["log-format"]];
+  const [{ stdioFds, files, rotation }, format] = [parseLogTargets(flags), flags["log-format"]];
   if (rotation === null) {
     const opened = files.map((file) => openLogFileWith(file, (path) => openSync(path, "a", 0o640)));
-    return { descriptors: [...streamFds, ...opened], format };
+    return { fileDescriptors: [...stdioFds, ...opened], format };
   }
-  const [rotated] = files.map((file) => openLogFileWith(file, (path) => new RotatedLog(path, rotation)));
-  return { descriptors: streamFds, rotated, format };
+  const [rotated] = files.map((file) =>
+    openLogFileWith(file, (path) => new RotatingLogWriter(path, rotation)),
+  );
+  return { fileDescriptors: stdioFds, rotated, format };
 }
 
 /** Checks that the log targets are writable, without opening them. Throws like `openLogOutputs`. */
@@ -62,7 +64,7 @@ export function checkLogOutputs(flags: EtcdFlags): void {
 }
 
 interface LogTargets {
-  readonly streamFds: readonly number[];
+  readonly stdioFds: readonly number[];
   readonly files: readonly string[];
   readonly rotation: RotationPolicy | null;
 }
@@ -72,14 +74,14 @@ function parseLogTargets(flags: EtcdFlags): LogTargets {
   const targets = given.join() === "default" ? (flags["log-output"] ?? given) : given;
   const streams = [...new Set(targets.flatMap((target) => FD_BY_LOG_TARGET.get(target) ?? []))];
   const files = targets.filter((target) => !FD_BY_LOG_TARGET.has(target));
-  if (!flags["enable-log-rotation"]) return { streamFds: streams, files, rotation: null };
+  if (!flags["enable-log-rotation"]) return { stdioFds: streams, files, rotation: null };
   // As in etcd, rotation is an error if there are several files, or if the only target is stdout or stderr. A target
   // such as systemd/journal is accepted, although it is not a file.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }
   return {
-    streamFds: streams,
+    stdioFds: streams,
     files,
     rotation: parseRotationConfig(flags["log-rotation-config-json"] ?? "{}"),
   };
@@ -118,7 +120,7 @@ function parseRotationConfig(json: string): RotationPolicy {
   return {
     maxBytes: (data.maxsize || DEFAULT_ROTATION_SIZE_MIB) * 1024 * 1024,
     maxAgeMs: (data.maxage || Infinity) * DAY_MS,
-    maxBackups: data.maxbackups || Infinity,
+    maxRotatedFiles: data.maxbackups || Infinity,
     usesLocalTimeInNames: data.localtime === true,
     compresses: data.compress === true,
   };

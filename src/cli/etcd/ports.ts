@@ -2,7 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
-import { formatUrl, listenHosts, socketPathAsHost, type ServerUrl } from "../../base/config/peers.ts";
+import { formatUrl, listenHosts, ensureSlashInSocketPath, type ServerUrl } from "../../base/config/peers.ts";
 import { throttledConnectionLogger } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
@@ -14,7 +14,7 @@ import { lacksDigitalSignatureUsage } from "../../net/grpc/tls/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { matchesSourceAddress } from "../../net/grpc/tls/tls-source.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
-import { serverTls, clientTls, requiresClientCertificates } from "../../net/tls.ts";
+import { loadServerTls, loadClientTls, requiresClientCertificates } from "../../net/tls.ts";
 import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
 import {
@@ -32,8 +32,8 @@ const log = createLogger("server", "tls");
 type PeerOptions = Pick<ServerOptions, "peerListenOptions" | "dialer" | "ownCertificate">;
 
 interface PeerTls {
-  readonly incoming: ServerTls;
-  readonly outgoing: ClientTls;
+  readonly serverSide: ServerTls;
+  readonly clientSide: ClientTls;
   readonly ownCertificate: X509Certificate;
 }
 
@@ -67,7 +67,7 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
   const hosts = (): ReturnType<PeerUrls["hosts"]> => chosen.hosts();
   const peer =
     hasCertificate || urls.some(hasTls) ? await peerTls(flags, directory, hosts).catch(withoutTls) : null;
-  const tls = peer?.incoming ?? null;
+  const tls = peer?.serverSide ?? null;
   const chosen: PeerUrls = new PeerUrls(
     initial,
     isTls,
@@ -85,7 +85,7 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
       isDefaultAddress: false,
       further,
     },
-    dialer: new Dialer(peer?.outgoing ?? null, chosen),
+    dialer: new Dialer(peer?.clientSide ?? null, chosen),
     ownCertificate: peer?.ownCertificate ?? null,
   };
 }
@@ -109,11 +109,11 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     cert: flags["peer-client-cert-file"] ?? options.files.cert,
     key: flags["peer-client-key-file"] ?? options.files.key,
   };
-  const outgoing = clientTls(
+  const outgoing = loadClientTls(
     { ...options, files, trustsAnyServer: !verifies },
     throttledConnectionLogger(log, "connection failed"),
   );
-  const incoming = serverTls(options, verifies);
+  const incoming = loadServerTls(options, verifies);
   // The certificate's extended key usage is deliberately not checked. openssl omits it by default, and etcd accepts
   // such certificates.
   const ownCertificate = readCertificate(files.cert);
@@ -124,7 +124,7 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     if (callsWithTls === true) throw new RaftKvError("failedPrecondition", problem);
     log.warn(problem);
   }
-  return { incoming, outgoing, ownCertificate };
+  return { serverSide: incoming, clientSide: outgoing, ownCertificate };
 }
 
 async function describeSourceAddressMismatch(
@@ -197,7 +197,7 @@ function checkClientUrls(flags: EtcdFlags): void {
 
 async function clientPortTls(flags: EtcdFlags, directory: string): Promise<ServerTls> {
   const options = await tlsOptions(flags, "", directory);
-  const tls = serverTls(options, hasCa(flags, ""));
+  const tls = loadServerTls(options, hasCa(flags, ""));
   const { cert } = options.files;
   if (lacksDigitalSignatureUsage(readCertificate(cert))) {
     log.warn(
@@ -229,7 +229,7 @@ function withoutScheme(url: ServerUrl): string {
  */
 function hostsToBind(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
   return urls.flatMap(({ host, port, socketPath }) => {
-    if (socketPath !== undefined) return [socketPathAsHost(socketPath)];
+    if (socketPath !== undefined) return [ensureSlashInSocketPath(socketPath)];
     if (host === "0.0.0.0") return ["::"];
     if (host !== "localhost") return [host];
     const hasIpv6 = all.some((other) => other.host === "::1" && other.port === port);

@@ -10,7 +10,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { formatAddress, isLocalAddress } from "../../base/config/peers.ts";
 import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { OS_SYSTEM, type System } from "../../server/system.ts";
+import { REAL_OPERATING_SYSTEM, type OperatingSystem } from "../../server/system.ts";
 import { warnFlagsHaveNoEffect } from "../legacy/tolerance.ts";
 import { UsageError } from "../shared/result.ts";
 import type { EtcdFlags } from "./flag-table.ts";
@@ -56,13 +56,13 @@ function readRootPasswordFile(path: string): string | undefined {
 }
 
 /**
- * Returns a `System`, the interface to the operating system, that uses the configured cluster secret. Returns null if
+ * Returns a `OperatingSystem`, the interface to the operating system, that uses the configured cluster secret. Returns null if
  * no secret is configured. Throws UsageError if the secret is too short, or is required but missing.
  */
 export function systemWithClusterSecret(
   { flags, selfAndPeers }: DiscoveredIdentity,
   environment: EnvVariables,
-): System | null {
+): OperatingSystem | null {
   const path = flags["secret-file"];
   const text =
     path === null
@@ -87,7 +87,10 @@ export function systemWithClusterSecret(
     ...(selfAndPeers === null ? [] : [selfAndPeers.self.address]),
   ];
   const open = (): ClusterSecret => new ClusterSecret(null, { text, advertisedAddresses: addresses });
-  return { ...OS_SYSTEM, secretFile: { ...OS_SYSTEM.secretFile, open } };
+  return {
+    ...REAL_OPERATING_SYSTEM,
+    secretFileOperations: { ...REAL_OPERATING_SYSTEM.secretFileOperations, open },
+  };
 }
 
 /**

@@ -24,7 +24,7 @@ export async function verifiesPeerAddressesByDefault(directory: string): Promise
  * Writes the marker file that makes later starts also check peers' source addresses. Call it only after a successful
  * start, so that a refused conversion from etcd leaves no marker.
  */
-export async function writeAddressCheckMarker(directory: string): Promise<void> {
+export async function keepPeerAddressCheckEnabled(directory: string): Promise<void> {
   const [fs, path] = [new OsFileSystem(), join(directory, ADDRESS_CHECK_MARKER_FILE)];
   if (fs.exists(path)) return;
   await replaceFile(fs, path, new Uint8Array()).catch((error: unknown) =>

@@ -74,13 +74,13 @@ export function inClusterApiAccess(variables: NodeJS.ProcessEnv = process.env): 
 
 /** A minimal Kubernetes API client. Failed calls reject with RaftKvError "unavailable". A failed write may have taken effect. */
 export class KubernetesApi {
-  readonly #access: ApiAccess;
+  readonly #connectionSettings: ApiAccess;
   #failedCallCount = 0;
   /** The earliest time for the next call, from the last Retry-After header. */
   #retryAtMs = 0;
 
   constructor(access: ApiAccess) {
-    this.#access = access;
+    this.#connectionSettings = access;
   }
 
   /** Resolves to null if the object does not exist. */
@@ -109,7 +109,10 @@ export class KubernetesApi {
       resourceVersion: "0",
       timeoutSeconds: String(seconds),
     });
-    const signal = AbortSignal.any([stop, AbortSignal.timeout(1000 * seconds + this.#access.timeoutMs)]);
+    const signal = AbortSignal.any([
+      stop,
+      AbortSignal.timeout(1000 * seconds + this.#connectionSettings.timeoutMs),
+    ]);
     try {
       const response = await this.#sendObeyingRetryAfter({
         method: "GET",
@@ -138,7 +141,7 @@ export class KubernetesApi {
         method,
         resource,
         urlSuffix: method === "POST" ? "" : `/${encodeURIComponent(name)}`,
-        signal: AbortSignal.timeout(this.#access.timeoutMs),
+        signal: AbortSignal.timeout(this.#connectionSettings.timeoutMs),
         ...(method !== "GET" && { body: JSON.stringify(object) }),
       });
       const text = await response.text();
@@ -159,7 +162,7 @@ export class KubernetesApi {
 
   /** Sends a request, obeying Retry-After. Only a throttled call (429) is retried, because it had no effect. */
   async #sendObeyingRetryAfter(request: ApiRequest): Promise<Response> {
-    const endMs = performance.now() + this.#access.timeoutMs;
+    const endMs = performance.now() + this.#connectionSettings.timeoutMs;
     while (this.#retryAtMs < endMs) {
       const waitMs = this.#retryAtMs - performance.now();
       if (waitMs > 0) await Bun.sleep(waitMs);
@@ -174,7 +177,7 @@ export class KubernetesApi {
   }
 
   async #send({ method, resource, urlSuffix, body, signal }: ApiRequest): Promise<Response> {
-    const { host, port, serviceAccountDirectory } = this.#access;
+    const { host, port, serviceAccountDirectory } = this.#connectionSettings;
     // The kubelet replaces the token before it expires, so each call reads the files.
     const read = async (name: string): Promise<string> =>
       (await readFile(join(serviceAccountDirectory, name), "utf8")).trim();
@@ -207,9 +210,9 @@ export class KubernetesApi {
    * `fetch`, whose resolver could block the threads that also sync the Raft log.
    */
   async #resolveApiServerIp(): Promise<string> {
-    const { host } = this.#access;
+    const { host } = this.#connectionSettings;
     if (isIP(host) !== 0) return host;
-    const addresses = await OS_NAME_SERVICE.addressesOf(host);
+    const addresses = await OS_NAME_SERVICE.lookUp(host);
     const address = addresses[this.#failedCallCount % addresses.length];
     if (address === undefined) throw new Error(`${host} has no address`);
     return address;

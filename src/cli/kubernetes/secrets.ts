@@ -11,7 +11,7 @@ import type { KubernetesApi, StringMap } from "./api.ts";
 const CERTIFICATE_VALIDITY_DAYS = 3650;
 
 export interface WantedSecrets {
-  readonly baseName: string;
+  readonly secretNamePrefix: string;
   /** The hosts for the members' certificate; null to create no certificates. */
   readonly certificateHosts: readonly string[] | null;
   readonly wantsPassword: boolean;
@@ -20,11 +20,11 @@ export interface WantedSecrets {
 /** Creates the missing password and certificate Secrets. Rejects with RaftKvError. */
 export async function createSecrets(
   api: KubernetesApi,
-  { baseName, certificateHosts, wantsPassword }: WantedSecrets,
+  { secretNamePrefix, certificateHosts, wantsPassword }: WantedSecrets,
 ): Promise<void> {
-  if (wantsPassword && (await readSecret(api, baseName)) === null)
-    await createSecret(api, baseName, { "etcd-root-password": randomBytes(18).toString("hex") });
-  if (certificateHosts !== null) await createCertificates(api, baseName, certificateHosts);
+  if (wantsPassword && (await readSecret(api, secretNamePrefix)) === null)
+    await createSecret(api, secretNamePrefix, { "etcd-root-password": randomBytes(18).toString("hex") });
+  if (certificateHosts !== null) await createCertificates(api, secretNamePrefix, certificateHosts);
 }
 
 async function createCertificates(api: KubernetesApi, name: string, hosts: readonly string[]): Promise<void> {

@@ -11,7 +11,7 @@ import type {
 import { KubernetesApi, inClusterApiAccess, type ApiAccess, type ApiObject } from "./api.ts";
 import { refusePodFromOtherNamespace } from "./copied-pod.ts";
 import { StuckRolloutDetector } from "./stuck-rollout.ts";
-import { WatchInvalidatedCache } from "./watched-reader.ts";
+import { WatchedObjectsCache } from "./watched-reader.ts";
 
 /** Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or in a pod copied from another namespace. */
 export function statefulSetPlatform(name: string, access: ApiAccess = inClusterApiAccess()): Platform {
@@ -19,7 +19,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = inClusterA
   const api = new KubernetesApi(access);
   const recordName = `${name}-cluster`;
   const rollout = new StuckRolloutDetector(api);
-  const reader = new WatchInvalidatedCache(
+  const reader = new WatchedObjectsCache(
     api,
     [
       ["statefulsets", name],
@@ -38,8 +38,8 @@ export function statefulSetPlatform(name: string, access: ApiAccess = inClusterA
     const { annotations = {} } = set.metadata;
     const archive = annotations["raftkv/archive"];
     return {
-      wantedSize,
-      record: record && clusterRecordFromConfigMap(record),
+      desiredMemberCount: wantedSize,
+      clusterRecord: record && clusterRecordFromConfigMap(record),
       recoveryOrderText: annotations["raftkv/recover"] ?? "",
       outdated,
       ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
@@ -47,7 +47,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = inClusterA
   }
 
   return {
-    read: (poll) => (poll === undefined ? reader.read() : reader.readUnlessCached(poll.maxAgeMs)),
+    read: (poll) => (poll === undefined ? reader.readFresh() : reader.readUnlessCached(poll.maxCacheAgeMs)),
 
     compareAndSwapRecord(former, { clusterId, replaced, refused, grownAt }) {
       const data = {

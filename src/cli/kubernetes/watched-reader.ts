@@ -18,7 +18,7 @@ const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
 /** A watch that ends sooner than this counts as a failure, and is reopened with backoff. */
 const MIN_HEALTHY_WATCH_DURATION_MS = 30_000;
 
-export class WatchInvalidatedCache<T> {
+export class WatchedObjectsCache<T> {
   readonly #readUncached: () => Promise<T>;
   readonly #watches: readonly ObjectWatch[];
   readonly #retryPacer = new RetryPacer(READ_BACKOFF);
@@ -34,7 +34,7 @@ export class WatchInvalidatedCache<T> {
     );
   }
 
-  async read(): Promise<T> {
+  async readFresh(): Promise<T> {
     this.#cachedRead = { value: this.#readUncached(), atMs: performance.now() };
     try {
       const value = await this.#cachedRead.value;
@@ -59,7 +59,7 @@ export class WatchInvalidatedCache<T> {
     if (!this.#retryPacer.isDue) throw this.#lastReadError;
     const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#cachedRead : null;
     if (latest !== null && performance.now() - latest.atMs < maxAgeMs) return latest.value;
-    const value = await this.read();
+    const value = await this.readFresh();
     if (maxAgeMs > 0) for (const watch of this.#watches) void watch.run();
     return value;
   }

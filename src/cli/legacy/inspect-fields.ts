@@ -16,20 +16,20 @@ import { scanFormat1LogFile, type Format1LogFile } from "../../engine/storage/le
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readLogFile, type LogOwner } from "../../engine/storage/log/log-file.ts";
 import {
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   END_MARK_FILE,
   isServerDataFile,
   isSegmentFile,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   serverPaths,
   parseSetAsideNumber,
   STATE_COPY_FILE,
   isEventOrMetricsFile,
-  PEER_HINT_FILE,
+  LAST_KNOWN_PEERS_FILE,
 } from "../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
-import type { ServerState } from "../../engine/storage/state-file.ts";
+import type { StateFileContent } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 
@@ -60,10 +60,10 @@ async function legacyServerJson(fs: FileSystem, stateDir: string, server: Server
     CLEAN_STOP_FILE,
     END_MARK_FILE,
     STATE_COPY_FILE,
-    RETIRED_MARKER_FILE,
-    LISTED_BY_OTHER_CLUSTER_FILE,
+    EARLIER_INCARNATION_MARKER_FILE,
+    ADDRESS_CONFLICT_MARKER_FILE,
     DIVERGED_MARKER_FILE,
-    PEER_HINT_FILE,
+    LAST_KNOWN_PEERS_FILE,
     FORMAT_1_RESERVE_FILE,
   ]);
   const listed = await fs.listDirectory(directory).catch(nullIfRaftKvError);
@@ -117,7 +117,7 @@ async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOw
   };
 }
 
-function legacyStateJson(state: ServerState): object {
+function legacyStateJson(state: StateFileContent): object {
   const abstainsThrough = Math.max(0, (state.hardState.abstainsUntil?.term ?? 0) - 1);
   return { logReaches: null, installing: null, ...state, hardState: { ...state.hardState, abstainsThrough } };
 }
@@ -142,7 +142,7 @@ async function logFileFields(fs: FileSystem, path: string, owner: LogOwner): Pro
 function readFormat1LogFile(path: string, bytes: Buffer): Format1LogFile & { entries: readonly Entry[] } {
   const entries: Entry[] = [];
   const logFile = scanFormat1LogFile(path, bytes, (entry) => {
-    entries.push(convertEntry(entry, { admit: () => true }));
+    entries.push(convertEntry(entry, { recordUnlessDuplicate: () => true }));
   });
   return { ...logFile, entries };
 }

@@ -2,7 +2,7 @@
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import type { CliResult, FinishedResult } from "../shared/result.ts";
 import { legacyInspectJsonFields } from "./inspect-fields.ts";
-import { legacySimulateJsonFields } from "./swarm.ts";
+import { withLegacySimulationFields } from "./swarm.ts";
 
 const LEGACY_SERVER_STATUS_FIELDS = [
   "role",
@@ -31,7 +31,7 @@ const LEGACY_FIELDS_BY_COMMAND: Readonly<Record<string, (json: never) => object 
     perSecond: Math.round(lines / seconds),
   }),
   "snapshot restore": ({ directory }: { directory: string }) => ({ stateDir: directory }),
-  simulate: legacySimulateJsonFields,
+  simulate: withLegacySimulationFields,
   inspect: legacyInspectJsonFields,
 };
 

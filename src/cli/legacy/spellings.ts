@@ -4,7 +4,7 @@ import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { hidden, option } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { clusterNameReader, dialAddressReader } from "../shared/values.ts";
-import { swarmOptionToSettings } from "./swarm.ts";
+import { convertLegacySimSettings } from "./swarm.ts";
 
 export const OLD_SERVER_OPTIONS = {
   advertise: hidden(option("HOST:PORT", dialAddressReader, "The address that a joining server announces")),
@@ -42,7 +42,7 @@ export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   }
   if (name === "simulate") {
     const swarm = takeOptionValue(head, "--swarm");
-    if (swarm !== null) head.push("--settings", swarmOptionToSettings(swarm));
+    if (swarm !== null) head.push("--settings", convertLegacySimSettings(swarm));
   }
   const replacesFiles = name === "export" || name === "snapshot save";
   return [...head.filter((arg) => !(replacesFiles && arg === "--force")), ...tail];

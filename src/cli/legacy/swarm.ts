@@ -3,9 +3,9 @@ import { MAX_RETRY_SESSIONS } from "../../engine/kv/log-rules.ts";
 import type { FaultKind } from "../../sim/faults/fault-kinds.ts";
 import type { SimulationSettings } from "../../sim/settings.ts";
 import { UsageError } from "../shared/result.ts";
-import { lazyShape } from "../../base/shapes/lazy-shape.ts";
+import { lazyZodSchema } from "../../base/shapes/lazy-shape.ts";
 
-const SWARM_OPTION_SCHEMA = lazyShape((z) =>
+const LEGACY_SIM_SETTINGS_SCHEMA = lazyZodSchema((z) =>
   z.looseObject({
     strikes: z.array(z.string()).optional(),
     // `sessions` is accepted but ignored, because the session capacity is now fixed.
@@ -14,9 +14,9 @@ const SWARM_OPTION_SCHEMA = lazyShape((z) =>
 );
 
 /** Returns the value of --settings for a value of --swarm. Throws UsageError. */
-export function swarmOptionToSettings(text: string): string {
+export function convertLegacySimSettings(text: string): string {
   try {
-    const { batches, stormUs, clockSkew, strikes, memory, ...same } = SWARM_OPTION_SCHEMA().parse(
+    const { batches, stormUs, clockSkew, strikes, memory, ...same } = LEGACY_SIM_SETTINGS_SCHEMA().parse(
       JSON.parse(text),
     );
     const faults = strikes?.map((kind) => (kind === "ambush" ? "crashPoint" : kind));
@@ -33,12 +33,12 @@ export function swarmOptionToSettings(text: string): string {
  * The --json output for a simulated run. If the run failed, `settings` lists only the values that differ from those
  * that its seed generates.
  */
-interface RunJson {
+interface SimulationResultJson {
   readonly settings?: Partial<SimulationSettings>;
   readonly faults?: Readonly<Record<string, number>>;
-  readonly violation?: RunJson | null;
-  readonly firstViolation?: RunJson | null;
-  readonly smaller?: RunJson;
+  readonly violation?: SimulationResultJson | null;
+  readonly firstViolation?: SimulationResultJson | null;
+  readonly smaller?: SimulationResultJson;
 }
 
 const OLD_FAULT_NAMES: Readonly<Partial<Record<FaultKind, string>>> = {
@@ -51,7 +51,7 @@ const OLD_FAULT_NAMES: Readonly<Partial<Record<FaultKind, string>>> = {
 };
 
 /** Returns the output of `simulate --json` with the old names beside the new ones. */
-export function legacySimulateJsonFields(json: RunJson): object {
+export function withLegacySimulationFields(json: SimulationResultJson): object {
   const { settings, faults, violation, firstViolation, smaller } = json;
   const oldCounts = Object.entries(OLD_FAULT_NAMES).flatMap(([kind, old]) =>
     faults?.[kind] === undefined ? [] : [[old, faults[kind]]],
@@ -60,9 +60,9 @@ export function legacySimulateJsonFields(json: RunJson): object {
     ...json,
     ...(settings && { swarm: toLegacySwarmJson(settings) }),
     ...(oldCounts.length > 0 && { faults: { ...faults, ...Object.fromEntries(oldCounts) } }),
-    ...(violation && { violation: legacySimulateJsonFields(violation) }),
-    ...(firstViolation && { firstViolation: legacySimulateJsonFields(firstViolation) }),
-    ...(smaller && { smaller: legacySimulateJsonFields(smaller) }),
+    ...(violation && { violation: withLegacySimulationFields(violation) }),
+    ...(firstViolation && { firstViolation: withLegacySimulationFields(firstViolation) }),
+    ...(smaller && { smaller: withLegacySimulationFields(smaller) }),
   };
 }
 

@@ -10,17 +10,17 @@ import { UsageError } from "../shared/result.ts";
 import { SUPPORTED_FLAGS, type EtcdFlags, type ParsedEtcdSettings } from "../etcd/flag-table.ts";
 
 /** The options that release 0.1 ignored. The patterns also match flags that etcd does not have. */
-const FORMERLY_IGNORED_OPTIONS =
+const FORMERLY_IGNORED_VALUE_FLAGS =
   /^(?:auth-token(?:-ttl)?|(?:auto-compaction|backend|grpc-keepalive|max|warning)-.+|bcrypt-cost|compact.+|corrupt-check-time|feature-gates|heartbeat-interval|log-(?:format|outputs)|quota-backend-bytes)$/;
 
-export const FORMERLY_IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
+export const FORMERLY_IGNORED_BOOLEAN_FLAGS: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
 
 /** Settings that release 0.1 ignored in environment variables, but refused on the command line. */
 const FORMERLY_IGNORED_VARIABLES =
   /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
 
 /** Environment variables for which the value "false" means unset, for compatibility with release 0.1. */
-const VARIABLES_UNSET_IF_FALSE =
+const FALSE_MEANS_UNSET_PATTERN =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
 /** Groups of flags that fall back to their defaults if a value parses but is unusable, such as the path of a missing file. */
@@ -33,7 +33,7 @@ export const CLIENT_FLAGS_IGNORED_IF_INVALID = [
 ] as const;
 
 export function isFormerlyIgnoredFlag(name: string): boolean {
-  return FORMERLY_IGNORED_OPTIONS.test(name) || FORMERLY_IGNORED_SWITCHES.test(name);
+  return FORMERLY_IGNORED_VALUE_FLAGS.test(name) || FORMERLY_IGNORED_BOOLEAN_FLAGS.test(name);
 }
 
 export function isFormerlyIgnoredVariable(name: string): boolean {
@@ -41,7 +41,7 @@ export function isFormerlyIgnoredVariable(name: string): boolean {
 }
 
 export function countsAsUnsetVariable(name: string, text: string): boolean {
-  return text === "" || (text === "false" && VARIABLES_UNSET_IF_FALSE.test(name));
+  return text === "" || (text === "false" && FALSE_MEANS_UNSET_PATTERN.test(name));
 }
 
 /**
@@ -75,7 +75,7 @@ export async function withInvalidFlagsIgnored<T>(
  */
 export function warnOfIgnoredSettings({
   ignoredFlagsByReason,
-  unknownVariables: variables,
+  unknownEnvVariables: variables,
 }: ParsedEtcdSettings): void {
   for (const [reason, names] of ignoredFlagsByReason) warnFlagsHaveNoEffect(names, reason);
   if (variables.length > 0)

@@ -27,7 +27,7 @@ const loadX509Library = () => import("./x509.ts");
 /** Creates a CA, whose certificate is signed by its own key. */
 export async function createCa(): Promise<CertificateWithKey> {
   const { BasicConstraintsExtension, KeyUsageFlags, KeyUsagesExtension } = await loadX509Library();
-  const { privateKey, publicKey } = await createKeys();
+  const { privateKey, publicKey } = await generateSigningKeyPair();
   // Each CA gets a unique name, because clients that trust several CAs select one by name.
   const name = [{ CN: [`RaftKV CA ${randomUUID().slice(0, 8)}`] }];
   return signCertificate(privateKey, {
@@ -57,7 +57,7 @@ export async function createCertificate(
   const signingKey = await crypto.subtle.importKey("pkcs8", encodedKey, SIGNING_ALGORITHM, false, ["sign"]);
   const [encodedCa = new ArrayBuffer(0)] = library.PemConverter.decode(ca.cert);
   const issuer = new library.X509Certificate(encodedCa);
-  const { privateKey, publicKey } = await createKeys();
+  const { privateKey, publicKey } = await generateSigningKeyPair();
   // Server certificates also need clientAuth, because servers connect to each other.
   const uses = [...(hosts.length === 0 ? [] : [ExtendedKeyUsage.serverAuth]), ExtendedKeyUsage.clientAuth];
   const addresses = hosts.map((host) => ({ type: isIP(host) === 0 ? "dns" : "ip", value: host }) as const);
@@ -77,7 +77,7 @@ export async function createCertificate(
   });
 }
 
-async function createKeys(): Promise<CryptoKeyPair> {
+async function generateSigningKeyPair(): Promise<CryptoKeyPair> {
   return crypto.subtle.generateKey(SIGNING_ALGORITHM, true, ["sign", "verify"]) as Promise<CryptoKeyPair>;
 }
 

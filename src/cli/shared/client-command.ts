@@ -9,12 +9,12 @@ import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
 import { isPeerCertificate, Authenticator } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
-import { clientTls } from "../../net/tls.ts";
+import { loadClientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./connection/chosen-address.ts";
 import { resolveConnectionTarget, type ConnectionTarget } from "./connection/destination.ts";
 import type { TlsFiles } from "../../net/grpc/tls/tls-credentials.ts";
 import {
-  command,
+  defineCommand,
   option,
   type CliCommand,
   type CommandDefinition,
@@ -24,7 +24,7 @@ import {
   type ValuesOf,
 } from "./command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "./options.ts";
-import { withCandidateAccounts, type LoginOptions } from "./password.ts";
+import { logInWithGivenCredentials, type LoginOptions } from "./password.ts";
 import { filePathReader, dialAddressesReader, timeoutMsReader, utf8TextReader } from "./values.ts";
 
 /** The default of --secret: the cluster secret's file in the default state directory. */
@@ -88,10 +88,10 @@ export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolea
   ]),
 );
 
-export type ConnectionFlags = ReturnType<typeof connectionOptions>;
+export type ConnectionFlagDefinitions = ReturnType<typeof connectionOptions>;
 
 /** The resolved connection that a command receives, with one chosen `address`. */
-type ResolvedConnectionOptions = Omit<ConnectionFlags, "address" | "key"> & {
+type ResolvedConnectionOptions = Omit<ConnectionFlagDefinitions, "address" | "key"> & {
   readonly tlsFiles: Parameter<TlsFiles | null>;
   readonly address: Parameter<string>;
   /** All given addresses, beginning with `address`. */
@@ -100,7 +100,7 @@ type ResolvedConnectionOptions = Omit<ConnectionFlags, "address" | "key"> & {
   /** The logged-in account; null without --user, or if authentication is disabled. */
   readonly login: Parameter<Account | null>;
 };
-type ResolvedConnection = ValuesOf<ResolvedConnectionOptions>;
+type ResolvedConnectionSettings = ValuesOf<ResolvedConnectionOptions>;
 
 /**
  * The clients that a command's `run` function receives. They are closed when `run` resolves, so a command that returns
@@ -130,7 +130,7 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
   loginUnavailableAdvice,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
-  return command<Arguments, Options, ConnectionFlags>({
+  return defineCommand<Arguments, Options, ConnectionFlagDefinitions>({
     ...definition,
     sharedOptions: connectionOptions(defaultTimeoutSeconds),
     async run(values) {
@@ -147,16 +147,16 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
 
 /** Chooses a responding address, and logs in if a user is given. Rejects with RaftKvError. */
 async function connectAndLogIn(
-  connection: ValuesOf<ConnectionFlags>,
-  { addresses: given, tlsFiles, user }: ConnectionTarget,
+  connection: ValuesOf<ConnectionFlagDefinitions>,
+  { addresses: given, tlsFiles, loginOptions }: ConnectionTarget,
   withoutLogin: string | undefined,
-): Promise<Pick<ResolvedConnection, "address" | "addresses" | "dialer" | "login">> {
+): Promise<Pick<ResolvedConnectionSettings, "address" | "addresses" | "dialer" | "login">> {
   const dialer = createCommandDialer(connection, tlsFiles);
   const address = await chooseAddress(given, connection.timeout, dialer);
   const addresses = [...new Set([address, ...given])];
-  if (user === null) return { address, addresses, dialer, login: null };
+  if (loginOptions === null) return { address, addresses, dialer, login: null };
   try {
-    return { address, addresses, ...(await logIn({ ...connection, addresses, dialer }, user)) };
+    return { address, addresses, ...(await logIn({ ...connection, addresses, dialer }, loginOptions)) };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     const hasAdvice = withoutLogin !== undefined && error.code === "unavailable";
@@ -167,11 +167,11 @@ async function connectAndLogIn(
 
 /** Returns the command's dialer. With a server certificate or the cluster secret, its calls have the privileges of a server. */
 export function createCommandDialer(
-  { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionFlags>,
+  { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionFlagDefinitions>,
   files: TlsFiles | null,
 ): Dialer {
   const dialer = new Dialer(
-    files && clientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
+    files && loadClientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
   );
   const cert = files?.cert ?? null;
   const authenticator = new Authenticator({ dialer, secretPath: secret });
@@ -181,7 +181,7 @@ export function createCommandDialer(
   // --secret is given.
   if (cert !== null && secret === DEFAULT_SECRET_PATH) return dialer;
   return dialer.withCredentials((address) =>
-    authenticator.secretProofs.proofFor(address) === null
+    authenticator.clusterSecretProofs.proofFor(address) === null
       ? []
       : authenticator.privilegedDialer.credentials(address),
   );
@@ -192,9 +192,9 @@ export function createCommandDialer(
  * that the same script works with and without authentication.
  */
 async function logIn(
-  { addresses, timeout, dialer }: Pick<ResolvedConnection, "addresses" | "timeout" | "dialer">,
+  { addresses, timeout, dialer }: Pick<ResolvedConnectionSettings, "addresses" | "timeout" | "dialer">,
   user: LoginOptions,
-): Promise<Pick<ResolvedConnection, "dialer" | "login">> {
+): Promise<Pick<ResolvedConnectionSettings, "dialer" | "login">> {
   using client = new EtcdClient(addresses, timeout, dialer);
   const enabled = await client.isAuthEnabled();
   if (!enabled) return { dialer, login: null };
@@ -205,7 +205,7 @@ async function logIn(
     accepted = account;
     return answer;
   };
-  return withCandidateAccounts(user, async (accounts) => {
+  return logInWithGivenCredentials(user, async (accounts) => {
     const login = new Login(async () => accounts, dialer.network.clock);
     await login.logIn(authenticate);
     // Renew the token before it expires. Some calls, such as those of a long download, are not retried, so an expired

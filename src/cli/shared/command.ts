@@ -64,14 +64,14 @@ export interface CommandDefinition<
 }
 
 /** The unparsed values of the options that were given on the command line, by option name. */
-export type GivenOptions = Readonly<Record<string, string>>;
+export type RawCommandLineOptions = Readonly<Record<string, string>>;
 
 export interface CommonFlagValues {
   /**
    * The options as the user typed them. If an option has the same name as a positional argument, such as --key and KEY,
    * the argument hides the option among the parsed values. The option's value is then available only here.
    */
-  readonly given: GivenOptions;
+  readonly given: RawCommandLineOptions;
   /** Whether --json was given. Only commands that print while they run need this. */
   readonly json: boolean;
   /** The arguments after "--". */
@@ -87,7 +87,7 @@ export interface CliCommand extends CommandHelp {
   run(args: readonly string[]): Promise<CliResult>;
 }
 
-export function command<
+export function defineCommand<
   Arguments extends Parameters,
   Options extends Parameters,
   SharedOptions extends Parameters,
@@ -97,7 +97,7 @@ export function command<
     options: {
       ...definition.options,
       ...definition.sharedOptions,
-      json: flag("Print one JSON document, also for errors"),
+      json: booleanFlag("Print one JSON document, also for errors"),
     },
   };
   return {
@@ -150,7 +150,7 @@ export function option<T>(
 }
 
 /** Declares a boolean option. It is false if it is absent, or written as --NAME=false or --no-NAME. */
-export function flag(help: string): Parameter<boolean> {
+export function booleanFlag(help: string): Parameter<boolean> {
   return { help, placeholder: null, default: null, read: (text) => text !== null && text !== "false" };
 }
 

@@ -5,7 +5,7 @@ import { withCertificatesIn, type CertificateFiles, type TlsConfig } from "../..
 import { throttledConnectionLogger } from "../../base/observability/connection-log.ts";
 import { configureLogging, createLogger } from "../../base/observability/logger.ts";
 import { Dialer } from "../../net/dialer.ts";
-import { serverTls, type TlsOptions, clientTls } from "../../net/tls.ts";
+import { loadServerTls, type TlsOptions, loadClientTls } from "../../net/tls.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
 import { requireTlsForHttpsUrls, type ValuesOf } from "./command.ts";
 import type { TLS_OPTIONS } from "./options.ts";
@@ -13,7 +13,7 @@ import { UsageError } from "./result.ts";
 
 type ProcessRole = "server" | "frontend";
 
-interface ProcessFlagValues extends ValuesOf<typeof TLS_OPTIONS> {
+interface ConfigAndTlsFlagValues extends ValuesOf<typeof TLS_OPTIONS> {
   /** The option --config. */
   readonly config: string | null;
   /** The option --client-auth, which only frontends have. */
@@ -34,7 +34,7 @@ interface ProcessConfig {
 /** Configures the log of a server or a frontend, and reads its settings and certificates. Rejects with RaftKvError. */
 export async function configureProcess(
   role: ProcessRole,
-  options: ProcessFlagValues,
+  options: ConfigAndTlsFlagValues,
 ): Promise<ProcessConfig> {
   const loaded = await loadConfig(options.config);
   const tls = applyTlsFlags(loaded.tls, options);
@@ -47,8 +47,8 @@ export async function configureProcess(
   const onFailure = throttledConnectionLogger(log, "connection failed");
   return {
     config: { ...loaded, tls },
-    listenerTls: portFiles && serverTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
-    dialer: new Dialer(tls.peerFiles && clientTls({ ...tlsOptions, files: tls.peerFiles }, onFailure)),
+    listenerTls: portFiles && loadServerTls({ ...tlsOptions, files: portFiles }, isServer || tls.clientAuth),
+    dialer: new Dialer(tls.peerFiles && loadClientTls({ ...tlsOptions, files: tls.peerFiles }, onFailure)),
   };
 }
 
@@ -56,7 +56,7 @@ export async function configureProcess(
 export function clientPortTls({ tls }: Config): ServerTls | null {
   return tls.clientPortFiles === null
     ? null
-    : serverTls({ ...commonTlsOptions("server", tls), files: tls.clientPortFiles }, true);
+    : loadServerTls({ ...commonTlsOptions("server", tls), files: tls.clientPortFiles }, true);
 }
 
 function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "files"> {
@@ -69,7 +69,7 @@ function commonTlsOptions(role: ProcessRole, tls: TlsConfig): Omit<TlsOptions, "
 }
 
 /** Applies the TLS options. Options for single files override --tls, which overrides config.ini. */
-function applyTlsFlags(loaded: TlsConfig, options: ProcessFlagValues): TlsConfig {
+function applyTlsFlags(loaded: TlsConfig, options: ConfigAndTlsFlagValues): TlsConfig {
   const tls = options.tls === null ? loaded : withCertificatesIn(options.tls, loaded);
   const clients = certificateFilesFromFlags(options, "") ?? tls.clientPortFiles;
   const hasPeerFiles = tls.peerFiles !== tls.clientPortFiles;
@@ -84,7 +84,7 @@ function applyTlsFlags(loaded: TlsConfig, options: ProcessFlagValues): TlsConfig
 }
 
 function certificateFilesFromFlags(
-  options: ProcessFlagValues,
+  options: ConfigAndTlsFlagValues,
   prefix: "" | "peer-",
 ): CertificateFiles | null {
   const [cert, key, ca] = [options[`${prefix}cert`], options[`${prefix}key`], options[`${prefix}ca`]];

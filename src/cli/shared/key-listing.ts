@@ -1,5 +1,5 @@
-import { keyBytes } from "../../backup/undo/cluster-history-source.ts";
-import type { KeysQuery, HistorySource, StoredKey } from "../../backup/undo/history-source.ts";
+import { keyToBuffer } from "../../backup/undo/cluster-history-source.ts";
+import type { KeysQuery, RevisionHistorySource, StoredKeyValue } from "../../backup/undo/history-source.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesToJson } from "../../base/json-bytes.ts";
 import { keyToText, valueToText } from "./keys.ts";
@@ -12,7 +12,7 @@ import { printAll, printData, printText } from "./terminal.ts";
  * object per key. `fields` is added to each object.
  */
 export async function printKeys(
-  past: HistorySource,
+  past: RevisionHistorySource,
   query: KeysQuery,
   json: boolean,
   fields: object,
@@ -23,7 +23,7 @@ export async function printKeys(
 }
 
 /** Yields the lines of a table of keys and values. A first pass reads only the keys, to find the width of the key column. */
-export async function* keyTableLines(past: HistorySource, query: KeysQuery): AsyncGenerator<string> {
+export async function* keyTableLines(past: RevisionHistorySource, query: KeysQuery): AsyncGenerator<string> {
   const { keysOnly = false } = query;
   const layout = new TableLayout(keysOnly ? ["KEY"] : ["KEY", "VALUE"]);
   let { revision } = query;
@@ -46,17 +46,21 @@ export async function* keyTableLines(past: HistorySource, query: KeysQuery): Asy
   }
 }
 
-function keyRowCells({ key, value }: StoredKey, keysOnly: boolean): readonly string[] {
-  const name = keyToText(keyBytes(key));
-  return keysOnly ? [name] : [name, valueToText(keyBytes(value))];
+function keyRowCells({ key, value }: StoredKeyValue, keysOnly: boolean): readonly string[] {
+  const name = keyToText(keyToBuffer(key));
+  return keysOnly ? [name] : [name, valueToText(keyToBuffer(value))];
 }
 
-async function* jsonLines(past: HistorySource, query: KeysQuery, fields: object): AsyncGenerator<string> {
+async function* jsonLines(
+  past: RevisionHistorySource,
+  query: KeysQuery,
+  fields: object,
+): AsyncGenerator<string> {
   const { keysOnly = false } = query;
   for await (const page of past.keys(query)) for (const pair of page) yield jsonLine(pair, keysOnly, fields);
 }
 
-function jsonLine({ key, value, modRevision }: StoredKey, keysOnly: boolean, fields: object): string {
+function jsonLine({ key, value, modRevision }: StoredKeyValue, keysOnly: boolean, fields: object): string {
   const pair = keysOnly ? { key: bytesToJson(key) } : { key: bytesToJson(key), value: bytesToJson(value) };
   return `${JSON.stringify({ ...pair, revision: modRevision, ...fields })}\n`;
 }

@@ -1,13 +1,13 @@
 /** Parses keys from arguments, and formats keys and values for output. */
 import { bytesFromBase64, bytesToJson, type JsonBytes } from "../../base/json-bytes.ts";
 import { prefixKeyRange } from "../../engine/kv/key-range.ts";
-import { flag } from "./command.ts";
+import { booleanFlag } from "./command.ts";
 import { UsageError } from "./result.ts";
-import { printable } from "../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../base/observability/printable.ts";
 
 /** The option of commands whose arguments are keys. */
 export const BASE64_OPTION = {
-  base64: flag('The key is given in base64. --json shows keys that are not text as {"base64":"…"}'),
+  base64: booleanFlag('The key is given in base64. --json shows keys that are not text as {"base64":"…"}'),
 };
 
 /** Returns the bytes of an argument. Throws UsageError if it must be base64 and is not. */
@@ -19,7 +19,7 @@ export function argumentBytes(text: string, isBase64: boolean): Buffer {
 }
 
 /** Returns the fields of a request that select one key, or all keys with a prefix. An empty prefix selects all keys. */
-export function keyOrPrefixFields(
+export function toKeyAndRangeEnd(
   key: Buffer,
   isPrefix: boolean,
 ): { readonly key: Buffer; readonly range_end?: Buffer } {
@@ -36,7 +36,7 @@ export function keyToJson(bytes: Buffer): JsonBytes {
 /** Formats a key as one line of text. Control characters are escaped, and a key that is not text is shown as base64. */
 export function keyToText(bytes: Buffer): string {
   const json = keyToJson(bytes);
-  return typeof json === "string" ? printable(json) : JSON.stringify(json);
+  return typeof json === "string" ? escapeUnprintable(json) : JSON.stringify(json);
 }
 
 const MAX_SHOWN_VALUE_CHARS = 60;

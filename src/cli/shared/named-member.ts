@@ -7,7 +7,7 @@ import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import type { FrontendClient } from "../../cli-client/frontend-client.ts";
-import { printable } from "../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../base/observability/printable.ts";
 
 /** A server id, a name, or the hexadecimal id of etcd's API. */
 export type MemberSelector = MemberId | string;
@@ -68,5 +68,5 @@ export function memberNamesToJson({ name, etcdId }: MemberStatus): object {
 
 function describeMember(member: MemberStatus): string {
   const [name, etcdId] = memberNameCells(member);
-  return `${name ? `${printable(name)} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
+  return `${name ? `${escapeUnprintable(name)} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
 }

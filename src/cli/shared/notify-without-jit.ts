@@ -18,7 +18,7 @@ import { selfCommand } from "../../base/process/self-command.ts";
 const NOTIFY_FD_VARIABLE = "RAFTKV_NOTIFY_FD";
 
 /** Scripts that connect the socket and then exec their arguments. 1 is AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK. */
-const CONNECT_SCRIPT_BY_INTERPRETER: Readonly<Record<string, readonly string[]>> = {
+const NOTIFY_SOCKET_SCRIPT_ARGS: Readonly<Record<string, readonly string[]>> = {
   perl: [
     "-e",
     `$^F = 1 << 20; ($name = $ENV{NOTIFY_SOCKET}) =~ s/^@/\\0/;
@@ -44,7 +44,7 @@ export type SendSystemdNotification = (text: string) => boolean;
  * Returns a function that sends messages to systemd's `socket`. It may re-execute this program, so call it before the
  * service starts.
  */
-export function systemdSenderWithoutJit(socket: string): SendSystemdNotification {
+export function fallbackSystemdNotifier(socket: string): SendSystemdNotification {
   const descriptor = process.env[NOTIFY_FD_VARIABLE];
   delete process.env[NOTIFY_FD_VARIABLE];
   if (descriptor === undefined) reexecWithNotifySocket(socket);
@@ -61,7 +61,7 @@ export function systemdSenderWithoutJit(socket: string): SendSystemdNotification
 /** Re-executes this program through Perl or Python with a connected socket. Returns only if neither works. */
 function reexecWithNotifySocket(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };
-  for (const [name, script] of Object.entries(CONNECT_SCRIPT_BY_INTERPRETER)) {
+  for (const [name, script] of Object.entries(NOTIFY_SOCKET_SCRIPT_ARGS)) {
     const path = Bun.which(name);
     if (path === null) continue;
     // Try the script in a child process first, because an exec cannot be undone.

@@ -1,6 +1,6 @@
 /** Options and arguments that several commands have. */
 import { portReader, serverIdReader } from "../../base/config/value-reader.ts";
-import { argument, flag, option } from "./command.ts";
+import { argument, booleanFlag, option } from "./command.ts";
 import { filePathReader } from "./values.ts";
 import { memberSelectorReader } from "./named-member.ts";
 
@@ -34,7 +34,7 @@ export const SECRET_FILE_OPTION = option(
 );
 
 /** The --insecure option of servers and frontends. */
-export const INSECURE_FLAG = flag(
+export const INSECURE_FLAG = booleanFlag(
   "Also listen on other addresses than localhost without TLS: anybody who reaches them can read and delete everything",
 );
 
@@ -53,4 +53,4 @@ export const MEMBER_ARGUMENT = argument(
 );
 
 /** The --allow-weak-certificates option of servers, frontends and client commands. */
-export const ALLOW_WEAK_CERTIFICATES_FLAG = flag("Accept certificates with SHA-1 or short keys");
+export const ALLOW_WEAK_CERTIFICATES_FLAG = booleanFlag("Accept certificates with SHA-1 or short keys");

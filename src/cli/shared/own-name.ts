@@ -10,7 +10,7 @@ import { OS_NAME_SERVICE } from "../../net/dialing/os-network.ts";
 const LOOKUP_TIMEOUT_MS = 500;
 
 async function resolveHostWithTimeout(host: string): Promise<{ readonly address: string }> {
-  const addresses = await Promise.race([OS_NAME_SERVICE.addressesOf(host), Bun.sleep(LOOKUP_TIMEOUT_MS)]);
+  const addresses = await Promise.race([OS_NAME_SERVICE.lookUp(host), Bun.sleep(LOOKUP_TIMEOUT_MS)]);
   return { address: addresses?.[0] ?? "" };
 }
 
@@ -18,7 +18,7 @@ async function resolveHostWithTimeout(host: string): Promise<{ readonly address:
  * Resolves to a warning if the host name of server `id` resolves to loopback while some peer's name does not, and
  * otherwise to null.
  */
-export async function loopbackNameWarning(
+export async function warningIfOwnHostIsLoopback(
   id: number,
   peers: readonly PeerAddress[],
   resolve: (host: string) => Promise<{ readonly address: string }> = resolveHostWithTimeout,

@@ -5,10 +5,10 @@
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
-import { candidatePasswords } from "../../auth/secret-text.ts";
+import { passwordsToTry } from "../../auth/secret-text.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Account } from "../../client-core/login.ts";
-import { printableLines } from "../../base/observability/printable.ts";
+import { escapeUnprintableKeepingLines } from "../../base/observability/printable.ts";
 
 const CTRL_C = "\u0003";
 const CTRL_U = "\u0015";
@@ -29,11 +29,11 @@ export interface LoginOptions {
 }
 
 /** Calls `logIn` with the accounts to try for --user and --password-file. Rejects with RaftKvError. */
-export async function withCandidateAccounts<T>(
+export async function logInWithGivenCredentials<T>(
   { userName: user, passwordFile: file, etcdctlPassword: ofEtcdctl, isFromVariable }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
-  if (file !== null) return logIn(await readCandidateAccounts(file, user));
+  if (file !== null) return logIn(await readAccountsToTry(file, user));
   const given = process.env["RAFTKV_PASSWORD"] || ofEtcdctl;
   const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   if (given || name === undefined || password === undefined) {
@@ -64,14 +64,14 @@ function hasTerminal(): boolean {
  * Reads a password file, or stdin for "-". A file can be interpreted in several ways, so this resolves to all candidate
  * passwords, the usual one first. A login tries them in order.
  */
-export async function readCandidatePasswords(file: string): Promise<readonly [string, ...string[]]> {
+export async function readPasswordsToTry(file: string): Promise<readonly [string, ...string[]]> {
   const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();
-  const [password = "", ...others] = candidatePasswords(Buffer.from(bytes));
+  const [password = "", ...others] = passwordsToTry(Buffer.from(bytes));
   return [requireNonEmptyPassword(password), ...others];
 }
 
-export async function readCandidateAccounts(file: string, name: string): Promise<readonly Account[]> {
-  return (await readCandidatePasswords(file)).map((password) => ({ name, password }));
+export async function readAccountsToTry(file: string, name: string): Promise<readonly Account[]> {
+  return (await readPasswordsToTry(file)).map((password) => ({ name, password }));
 }
 
 /**
@@ -85,7 +85,7 @@ export function askPassword(prompt: string, option: string): string {
   stream.setRawMode(true);
   let line: string | null = null;
   try {
-    writeSync(terminal, printableLines(prompt));
+    writeSync(terminal, escapeUnprintableKeepingLines(prompt));
     line = readLine(terminal);
   } finally {
     stream.setRawMode(false);
@@ -140,5 +140,5 @@ export async function reloadAccounts(
   const name = known[0]?.name;
   if (file === null || file === "-" || name === undefined) return known;
   const found = await stat(file).catch(() => null);
-  return found?.isFile() ? readCandidateAccounts(file, name).catch(() => known) : known;
+  return found?.isFile() ? readAccountsToTry(file, name).catch(() => known) : known;
 }

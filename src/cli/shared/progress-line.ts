@@ -1,5 +1,5 @@
 import { isTerminal } from "../../base/observability/is-terminal.ts";
-import { printable } from "../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../base/observability/printable.ts";
 
 const MIN_REDRAW_INTERVAL_MS = 200;
 export const ERASE_LINE = "\r\u001B[K";
@@ -14,7 +14,7 @@ export class ProgressLine implements Disposable {
     const nowMs = performance.now();
     if (!isTerminal("stderr") || nowMs - this.#shownAtMs < MIN_REDRAW_INTERVAL_MS) return;
     this.#shownAtMs = nowMs;
-    process.stderr.write(`${ERASE_LINE}${printable(text)}`);
+    process.stderr.write(`${ERASE_LINE}${escapeUnprintable(text)}`);
   }
 
   /** Removes the line. */

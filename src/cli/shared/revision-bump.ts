@@ -1,7 +1,7 @@
 /** The revision flags of `etcdutl snapshot restore`, shared by all commands that restore. */
 import { integerReader } from "../../base/config/value-reader.ts";
 import { MAX_BUMPED_REVISION } from "../../engine/storage/recovery/restored-state.ts";
-import { flag, option, type Parameters, type ValuesOf } from "./command.ts";
+import { booleanFlag, option, type Parameters, type ValuesOf } from "./command.ts";
 import { UsageError } from "./result.ts";
 
 export const REVISION_BUMP_OPTIONS = {
@@ -11,7 +11,7 @@ export const REVISION_BUMP_OPTIONS = {
     "Add N to the revision of a restored or forced cluster",
     "0",
   ),
-  "mark-compacted": flag("With --bump-revision: tell older watchers to read again"),
+  "mark-compacted": booleanFlag("With --bump-revision: tell older watchers to read again"),
 } satisfies Parameters;
 
 /**

@@ -1,8 +1,8 @@
 /** Reports startup progress to systemd (Type=notify). It calls the C library, because Bun has no Unix datagram sockets. */
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
-import { onLongWorkProgress } from "../../base/long-work.ts";
-import { systemdSenderWithoutJit, type SendSystemdNotification } from "./notify-without-jit.ts";
+import { onBlockingWorkProgress } from "../../base/long-work.ts";
+import { fallbackSystemdNotifier, type SendSystemdNotification } from "./notify-without-jit.ts";
 
 /** Linux's socket constants. */
 const AF_UNIX = 1;
@@ -14,7 +14,7 @@ const MAX_SOCKET_PATH_BYTES = 108;
 const MAX_SEND_ATTEMPTS = 50;
 const RETRY_DELAY_MS = 100;
 
-const TIMEOUT_EXTENSION_INTERVAL_MS = 5000;
+const EXTEND_SYSTEMD_TIMEOUT_EVERY_MS = 5000;
 /**
  * Asks systemd to wait another 90 s for the start, which equals the default TimeoutStartSec. The message never shortens
  * a longer configured timeout.
@@ -37,11 +37,11 @@ export function lacksJit(): boolean {
  * platform is not Linux. Unsets the variable, so that child processes cannot notify systemd. If executable memory is
  * forbidden, this may re-execute the program (see notify-without-jit.ts).
  */
-export function takeNotifySocket(): SendSystemdNotification | null {
+export function takeSystemdNotifierFromEnv(): SendSystemdNotification | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;
   delete process.env["NOTIFY_SOCKET"];
   if (socket === null || process.platform !== "linux") return null;
-  return lacksJit() ? systemdSenderWithoutJit(socket) : unixDatagramSender(socket);
+  return lacksJit() ? fallbackSystemdNotifier(socket) : unixDatagramSender(socket);
 }
 
 /** Tells systemd that the service is ready. Rejects if the message cannot be sent. */
@@ -55,7 +55,7 @@ export function notifyReady(send: SendSystemdNotification): Promise<void> {
  */
 export function extendStartTimeout(
   send: SendSystemdNotification | null,
-  intervalMs: number = TIMEOUT_EXTENSION_INTERVAL_MS,
+  intervalMs: number = EXTEND_SYSTEMD_TIMEOUT_EVERY_MS,
 ): Disposable | null {
   if (send === null) return null;
   let dueAtMs = performance.now() + intervalMs;
@@ -66,7 +66,7 @@ export function extendStartTimeout(
     notify(send, EXTEND_TIMEOUT_MESSAGE).catch(() => {});
   };
   const timer = setInterval(extend, intervalMs);
-  const listening = onLongWorkProgress(() => {
+  const listening = onBlockingWorkProgress(() => {
     if (performance.now() >= dueAtMs) extend();
   });
   return {

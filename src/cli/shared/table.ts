@@ -1,5 +1,5 @@
 import { coloured } from "./terminal.ts";
-import { printable } from "../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../base/observability/printable.ts";
 
 /** A table cell. null is shown as "-", and columns with numbers are aligned to the right. */
 export type Cell =
@@ -69,5 +69,5 @@ export class TableLayout {
 
 function uncolouredCellText(cell: Cell): string {
   if (cell === null) return "-";
-  return printable(typeof cell === "object" ? cell.text : String(cell));
+  return escapeUnprintable(typeof cell === "object" ? cell.text : String(cell));
 }

@@ -3,14 +3,14 @@ import type { styleText } from "node:util";
 import { joinIntoTextChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { errnoOf, RaftKvError } from "../../base/errors.ts";
-import { printableLines } from "../../base/observability/printable.ts";
+import { escapeUnprintableKeepingLines } from "../../base/observability/printable.ts";
 import { ERASE_LINE } from "./progress-line.ts";
 import type { Output } from "./result.ts";
 
 const ESC = "\u001B";
 
 /** The values of FORCE_COLOR that turn colours on, as in Node.js. */
-const FORCE_COLOR_ON_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
+const TRUTHY_FORCE_COLOR_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
 
 /**
  * Stands in for the ESC character in the CLI's own terminal codes while the output is sanitised, and is turned back
@@ -34,20 +34,22 @@ export function coloured(colour: Parameters<typeof styleText>[0], text: string):
   // Let `styleText` check for colour support only if stdout is a terminal. The check accesses process.stdout. If stdout
   // is a pipe, that access makes it non-blocking for every program that shares it.
   const validateStream = isTerminal("stdout");
-  if (!validateStream && !FORCE_COLOR_ON_VALUES.has(process.env["FORCE_COLOR"] ?? "0"))
-    return printableLines(text);
+  if (!validateStream && !TRUTHY_FORCE_COLOR_VALUES.has(process.env["FORCE_COLOR"] ?? "0"))
+    return escapeUnprintableKeepingLines(text);
   // Load node:util lazily, so that servers, which also import this file, do not keep it in memory.
   const util = process.getBuiltinModule("node:util");
-  return markTrustedEscapeCodes(util.styleText(colour, printableLines(text), { validateStream }));
+  return markTrustedEscapeCodes(
+    util.styleText(colour, escapeUnprintableKeepingLines(text), { validateStream }),
+  );
 }
 
-function escapedText(text: string): string {
-  return printableLines(text).replaceAll(TRUSTED_ESC_PLACEHOLDER, ESC);
+function sanitizeForTerminal(text: string): string {
+  return escapeUnprintableKeepingLines(text).replaceAll(TRUSTED_ESC_PLACEHOLDER, ESC);
 }
 
 /** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
 function escapeIfTerminal(data: string | Uint8Array): string | Uint8Array {
-  return isTerminal("stdout") ? printableLines(Buffer.from(data).toString()) : data;
+  return isTerminal("stdout") ? escapeUnprintableKeepingLines(Buffer.from(data).toString()) : data;
 }
 
 /** Prints the output as text or JSON. Resolves when all of it is written, so that the process may exit. */
@@ -58,12 +60,12 @@ export async function print({ stdout, stderr, json }: Output, asJson: boolean): 
   }
   if (typeof stdout === "string") await printText(`${stdout}\n`);
   else if (stdout !== null) await printData(Buffer.concat([stdout, Buffer.from("\n")]));
-  if (stderr !== null) await write(Bun.stderr, `${escapedText(stderr)}\n`);
+  if (stderr !== null) await write(Bun.stderr, `${sanitizeForTerminal(stderr)}\n`);
 }
 
 /** Prints text to stdout while a command is still running. Resolves to false if the reader has closed the pipe. */
 export function printText(text: string): Promise<boolean> {
-  return write(Bun.stdout, escapedText(text));
+  return write(Bun.stdout, sanitizeForTerminal(text));
 }
 
 /**
@@ -87,13 +89,13 @@ export async function printAll(
 
 /** Prints a message on stderr, even with --json. It first erases any progress line. */
 export async function printNotice(line: string): Promise<void> {
-  await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${escapedText(line)}\n`);
+  await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${sanitizeForTerminal(line)}\n`);
 }
 
 /** Asks for confirmation, and throws RaftKvError unless the answer is yes. Does nothing if stdin or stdout is not a terminal. */
 export function confirmAtTerminal(question: string): void {
   if (!process.stdin.isTTY || !isTerminal("stdout")) return;
-  requireYes(prompt(`${escapedText(question)} [y/N]:`));
+  requireYes(prompt(`${sanitizeForTerminal(question)} [y/N]:`));
 }
 
 /**
@@ -101,7 +103,7 @@ export function confirmAtTerminal(question: string): void {
  * Ctrl-C handler.
  */
 export async function confirmInterruptibly(question: string, signal: AbortSignal): Promise<void> {
-  await write(Bun.stderr, `${escapedText(question)} [y/N]: `);
+  await write(Bun.stderr, `${sanitizeForTerminal(question)} [y/N]: `);
   const { createInterface } = await import("node:readline");
   const lines = createInterface({ input: process.stdin, terminal: false, signal });
   const answer = await new Promise<string | null>((resolve) => {

@@ -7,7 +7,7 @@ import {
   type RevisionOrTime,
 } from "../../backup/undo/past-point.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { Seed } from "../../frontend/seed-search.ts";
+import type { SeedServer } from "../../frontend/seed-search.ts";
 import {
   ADDRESS_SYNTAX_HINT,
   parseAddress,
@@ -26,7 +26,7 @@ interface AddressReader<T> extends ValueReader<T> {
 
 const MAX_TIMEOUT_SECONDS = 3600;
 
-export const anyTextReader: ValueReader<string> = { expected: "text", read: (text) => text };
+export const verbatimTextReader: ValueReader<string> = { expected: "text", read: (text) => text };
 
 /**
  * Reads a key or a value. Text with U+FFFD is refused, because the runtime puts that character in place of bytes that
@@ -163,7 +163,7 @@ export const memberListReader = addressReader(
 );
 
 /** Servers of a running cluster, with or without their ids. */
-export const seedListReader = addressReader<readonly Seed[]>(
+export const seedAddressListReader = addressReader<readonly SeedServer[]>(
   `${addressListReader.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
   (text) => {
     if (text.includes("=")) return parsePeers(text);

@@ -7,8 +7,8 @@ import { FIRST_CLUSTER_VERSION } from "./cluster-version.ts";
 import {
   isWellFormedLimit,
   isWellFormedSubject,
-  withLimit,
-  type Limit,
+  withLimitSetOrRemoved,
+  type UsageLimit,
   type LimitSubject,
 } from "./limits.ts";
 import { isWellFormedStandbyState, type StandbyState } from "./standby/standby-step.ts";
@@ -56,7 +56,7 @@ export type ClusterInfoChange =
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
   | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
   /** Sets or replaces the quota or rate limit of a key prefix or user. "limit" and "noLimit" need cluster version 3. */
-  | { readonly kind: "limit"; readonly limit: Limit }
+  | { readonly kind: "limit"; readonly limit: UsageLimit }
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   /** Registers or unregisters a backup archive. Needs cluster version 4. */
   | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
@@ -72,22 +72,22 @@ export class ClusterInfo {
   /** The cluster version (cluster-version.ts). */
   readonly version: number;
   /** The quotas and rate limits. The array is replaced only when one changes, so callers can compare it by identity. */
-  readonly limits: readonly Limit[];
+  readonly limits: readonly UsageLimit[];
   /** The UTF-8 names of the archives that a backup agent must keep up to date. The array is replaced only on a change. */
   readonly archives: readonly string[];
   /** The standby state, or null if the cluster has never been a standby. */
   readonly standby: StandbyState | null;
   /** Whether the cluster is a standby now: only the replication agent may change keys, leases and users. */
   readonly isStandby: boolean;
-  readonly isOutOfSpace: boolean;
+  readonly hasOutOfSpaceAlarm: boolean;
   /** Whether a CORRUPT alarm blocks all changes of keys and leases. At cluster version 1 the alarm blocks nothing. */
-  readonly isCorrupt: boolean;
+  readonly isBlockedByCorruptAlarm: boolean;
 
   constructor(
     members: ClusterInfo["members"] = new Map(),
     alarms: readonly Alarm[] = [],
     version: number = FIRST_CLUSTER_VERSION,
-    limits: readonly Limit[] = [],
+    limits: readonly UsageLimit[] = [],
     archives: readonly string[] = [],
     standby: StandbyState | null = null,
   ) {
@@ -98,8 +98,8 @@ export class ClusterInfo {
     this.version = version;
     this.members = members;
     this.alarms = alarms;
-    this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE_ALARM);
-    this.isCorrupt = this.version >= 2 && alarms.some(isClusterWideCorruption);
+    this.hasOutOfSpaceAlarm = alarms.some(({ type }) => type === NO_SPACE_ALARM);
+    this.isBlockedByCorruptAlarm = this.version >= 2 && alarms.some(isClusterWideCorruption);
   }
 
   withChange(change: ClusterInfoChange): ClusterInfo {
@@ -108,8 +108,8 @@ export class ClusterInfo {
     else if (change.kind === "standby") standby = change.standby;
     else if (change.kind === "member")
       members = new Map(members).set(change.id, { ...members.get(change.id), ...change.attributes });
-    else if (change.kind === "limit") limits = withLimit(limits, change.limit, change.limit);
-    else if (change.kind === "noLimit") limits = withLimit(limits, change.subject, null);
+    else if (change.kind === "limit") limits = withLimitSetOrRemoved(limits, change.limit, change.limit);
+    else if (change.kind === "noLimit") limits = withLimitSetOrRemoved(limits, change.subject, null);
     else if (change.kind === "archive")
       archives = archives.filter((name) => name !== change.name).concat(change.isExpected ? change.name : []);
     else
@@ -148,14 +148,14 @@ export function isSameAlarm(left: Alarm, right: Alarm): boolean {
 export function parseClusterInfoChange(text: string): ClusterInfoChange | null {
   try {
     const change: ClusterInfoChange = JSON.parse(text);
-    return isValidChange(change) ? change : null;
+    return isValidClusterInfoChange(change) ? change : null;
   } catch {
     return null;
   }
 }
 
 /** Validates parsed JSON. Throws TypeError if a nested object is missing. */
-function isValidChange(change: ClusterInfoChange): boolean {
+function isValidClusterInfoChange(change: ClusterInfoChange): boolean {
   if (change.kind === "version")
     return Number.isSafeInteger(change.version) && change.version > FIRST_CLUSTER_VERSION;
   if (change.kind === "standby") return isWellFormedStandbyState(change.standby);

@@ -23,7 +23,7 @@ export const MIN_VERSION_FOR_SEGMENTS = 2;
 export const MIN_VERSION_FOR_SAVED_TTLS = 2;
 
 /** The first version that supports long member ids (storage/member-ids.ts). */
-export const MIN_VERSION_FOR_LONG_MEMBER_IDS = 3;
+export const MIN_VERSION_FOR_64_BIT_MEMBER_IDS = 3;
 
 /** The first version in which HashKV returns the same hash as etcd. */
 export const MIN_VERSION_FOR_ETCD_HASH = 3;
@@ -44,7 +44,7 @@ export const MIN_VERSION_FOR_INCARNATIONS = 4;
 export const MIN_VERSION_FOR_LINEAGE = 4;
 
 /** The first version in which revision timestamps can go backwards after the clock is set back. */
-export const MIN_VERSION_FOR_BACKWARD_STAMPS = 4;
+export const MIN_VERSION_FOR_NONMONOTONIC_TIME = 4;
 
 /**
  * The first version in which clients have their own sessions to deduplicate retries. A client's session never evicts
@@ -56,17 +56,17 @@ export const MIN_VERSION_FOR_CLIENT_SESSIONS = 4;
 export const MIN_VERSION_FOR_STANDBY = 4;
 
 /** The highest cluster version that this program understands. */
-export const MAX_SUPPORTED_VERSION = 4;
+export const MAX_SUPPORTED_CLUSTER_VERSION = 4;
 
 /** Returns the version that a peer's message reports. Release 0.1 omits the field, which means the first version. */
-export function reportedVersion(field: number | undefined): number {
+export function clusterVersionOrDefault(field: number | undefined): number {
   return field ?? FIRST_CLUSTER_VERSION;
 }
 
 /** Returns an error if `program` is too old for the cluster version, otherwise null. */
 export function programTooOldError(
   clusterVersion: number,
-  supported: number = MAX_SUPPORTED_VERSION,
+  supported: number = MAX_SUPPORTED_CLUSTER_VERSION,
   program: string = "this raftkv",
 ): RaftKvError | null {
   if (clusterVersion <= supported) return null;

@@ -16,51 +16,51 @@ export type ValueIdentity = Pick<KeyVersion, "key" | "modRevision" | "valueLengt
  * - "unreadable": no member has sent a copy, but a file that may have one cannot be read.
  * - "abandoned": no member is asked, because the store does not belong to a running member.
  */
-export type CopySearchState = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
+export type IntactCopySearchState = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
 
 /** Thrown when the operating system fails the read of a value. The bytes on disk may be intact. */
-export class UnreadableValueError extends RaftKvError {
+export class ValueReadIoError extends RaftKvError {
   constructor(message: string) {
     super("corruption", message);
   }
 }
 
 /** The result of looking up a copy of a value. "unknown" means that some files that may hold it were not read. */
-export type CopyLookupResult = Uint8Array | "none" | "unknown";
+export type IntactCopyLookupResult = Uint8Array | "none" | "unknown";
 
 const MAX_SHOWN_KEY_BYTES = 200;
 
 /** The error thrown by a read of a damaged value. It also tracks the repair. */
-export class DamagedValue extends RaftKvError {
+export class DamagedValueError extends RaftKvError {
   readonly versionId: VersionId;
   readonly identity: ValueIdentity;
-  copySearchState: CopySearchState;
+  intactCopySearchState: IntactCopySearchState;
   /** Whether the repair is over, because an intact copy has arrived or the value was compacted away. */
-  isRepairOver = false;
+  isRepairedOrCompacted = false;
   /**
    * Whether log entries are applied without waiting for this value's repair. A transaction that needs the value for
    * sorting is then applied anyway, and one that needs it for a comparison is skipped. That could make members diverge,
    * so only an offline replay sets this flag, and only if no intact copy exists.
    */
-  isLossAccepted = false;
-  readonly #changeListeners = new Set<() => void>();
+  mayApplyLogWithoutRepair = false;
+  readonly #repairStateListeners = new Set<() => void>();
 
   /** `why` is the error message, which names the damaged file. */
-  constructor(id: VersionId, value: ValueIdentity, why: string, search: CopySearchState) {
+  constructor(id: VersionId, value: ValueIdentity, why: string, search: IntactCopySearchState) {
     super("corruption", why);
     this.versionId = id;
     this.identity = value;
-    this.copySearchState = search;
+    this.intactCopySearchState = search;
   }
 
   /** Whether a reader should wait for a copy. */
-  get mayBeRepaired(): boolean {
-    return this.copySearchState === "sought" || this.copySearchState === "overdue";
+  get isRepairStillPossible(): boolean {
+    return this.intactCopySearchState === "sought" || this.intactCopySearchState === "overdue";
   }
 
   /** Whether every other member has answered, and none has sent a copy. */
-  get hasCopySearchFailed(): boolean {
-    return this.copySearchState === "lost" || this.copySearchState === "unreadable";
+  get hasIntactCopySearchFailed(): boolean {
+    return this.intactCopySearchState === "lost" || this.intactCopySearchState === "unreadable";
   }
 
   get valueDescription(): string {
@@ -73,13 +73,13 @@ export class DamagedValue extends RaftKvError {
       return 'data that the standby has not applied yet is damaged: restart "raftkv follow run"';
     if (this.identity.key === "") {
       const stamps = `the times and authors of the revisions up to ${this.identity.modRevision} are damaged in part`;
-      return `${stamps}, and ${this.copySearchState === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
+      return `${stamps}, and ${this.intactCopySearchState === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
     }
     const value = this.valueDescription;
-    if (this.copySearchState === "unreadable")
+    if (this.intactCopySearchState === "unreadable")
       return `${value} is in a file that cannot be read: the members' logs name the cause`;
     const what = `${value} is damaged`;
-    return this.copySearchState === "lost"
+    return this.intactCopySearchState === "lost"
       ? `${what}, and no member has a copy: put or delete the key and compact, or restore a backup`
       : `${what}, and a member that may have a copy has not sent it yet`;
   }
@@ -89,13 +89,13 @@ export class DamagedValue extends RaftKvError {
    * unsubscribes.
    */
   onceRepairStateChanges(action: () => void): () => void {
-    this.#changeListeners.add(action);
-    return () => void this.#changeListeners.delete(action);
+    this.#repairStateListeners.add(action);
+    return () => void this.#repairStateListeners.delete(action);
   }
 
   notifyWaiters(): void {
-    for (const action of this.#changeListeners) action();
-    this.#changeListeners.clear();
+    for (const action of this.#repairStateListeners) action();
+    this.#repairStateListeners.clear();
   }
 }
 
@@ -107,19 +107,19 @@ export class DamagedValues {
   /** Called when a damaged value or segment is found. It is null if no repair runs for this store. */
   onDamageFound: (() => void) | null = null;
   /** Whether a segment was found damaged since garbage collection last checked. */
-  hasNewDamagedSegment = false;
-  readonly unrepaired = new Map<VersionId, DamagedValue>();
+  hasSegmentDamageSinceGcCheck = false;
+  readonly unrepaired = new Map<VersionId, DamagedValueError>();
   /** Verified copies from other members, held in memory until they are written to a segment. */
-  readonly unwrittenIntactCopies = new Map<VersionId, Buffer>();
+  readonly repairedValuesAwaitingWrite = new Map<VersionId, Buffer>();
 
   reportDamagedSegment(): void {
-    this.hasNewDamagedSegment = true;
+    this.hasSegmentDamageSinceGcCheck = true;
     this.onDamageFound?.();
   }
 
-  recordDamage(id: VersionId, value: ValueIdentity, why: string): DamagedValue {
-    if (this.onDamageFound === null) return new DamagedValue(id, value, why, "abandoned");
-    const damaged = new DamagedValue(id, value, why, "sought");
+  recordDamage(id: VersionId, value: ValueIdentity, why: string): DamagedValueError {
+    if (this.onDamageFound === null) return new DamagedValueError(id, value, why, "abandoned");
+    const damaged = new DamagedValueError(id, value, why, "sought");
     this.unrepaired.set(id, damaged);
     this.onDamageFound();
     return damaged;
@@ -129,25 +129,25 @@ export class DamagedValues {
    * Stores `bytes` as the replacement for a damaged value. Returns false if the value no longer needs a repair, or if
    * `bytes` has the wrong length or checksum.
    */
-  acceptIntactCopy(damaged: DamagedValue, bytes: Uint8Array): boolean {
-    if (damaged.isRepairOver || !isIntactCopy(damaged.identity, bytes)) return false;
+  acceptIntactCopy(damaged: DamagedValueError, bytes: Uint8Array): boolean {
+    if (damaged.isRepairedOrCompacted || !isIntactCopy(damaged.identity, bytes)) return false;
     this.forget(damaged.versionId);
-    this.unwrittenIntactCopies.set(damaged.versionId, Buffer.from(bytes));
+    this.repairedValuesAwaitingWrite.set(damaged.versionId, Buffer.from(bytes));
     return true;
   }
 
   forget(id: VersionId): void {
     const damaged = this.unrepaired.get(id);
-    if (damaged !== undefined) damaged.isRepairOver = true;
+    if (damaged !== undefined) damaged.isRepairedOrCompacted = true;
     damaged?.notifyWaiters();
     this.unrepaired.delete(id);
-    this.unwrittenIntactCopies.delete(id);
+    this.repairedValuesAwaitingWrite.delete(id);
   }
 
   abandonRepairs(): void {
     this.onDamageFound = null;
     for (const damaged of this.unrepaired.values()) {
-      damaged.copySearchState = "abandoned";
+      damaged.intactCopySearchState = "abandoned";
       damaged.notifyWaiters();
     }
   }
@@ -158,21 +158,21 @@ export function isIntactCopy({ valueLength, valueChecksum }: ValueIdentity, byte
 }
 
 /** Returns a caught error if it is a damaged value that may still be repaired. Rethrows any other error. */
-export function repairableOrThrow(error: unknown): DamagedValue {
-  if (error instanceof DamagedValue && error.mayBeRepaired) return error;
+export function asRepairableDamageOrRethrow(error: unknown): DamagedValueError {
+  if (error instanceof DamagedValueError && error.isRepairStillPossible) return error;
   throw error;
 }
 
 /**
- * Returns the result of `read`. If `read` throws a DamagedValue that may still be repaired, yields that error and calls `read` again in
+ * Returns the result of `read`. If `read` throws a DamagedValueError that may still be repaired, yields that error and calls `read` again in
  * the next step. The caller should wait for the error's `onceRepairStateChanges` before it resumes the generator.
  */
-export function* retryAfterRepair<R>(read: () => R): Generator<DamagedValue, R, void> {
+export function* retryAfterRepair<R>(read: () => R): Generator<DamagedValueError, R, void> {
   for (;;) {
     try {
       return read();
     } catch (error) {
-      yield repairableOrThrow(error);
+      yield asRepairableDamageOrRethrow(error);
     }
   }
 }

@@ -21,7 +21,7 @@ class SingleKey implements KeyRange {
   }
 }
 
-export function singleKey(key: ByteString): KeyRange {
+export function singleKeyRange(key: ByteString): KeyRange {
   return new SingleKey(key);
 }
 

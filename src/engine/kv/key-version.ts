@@ -29,10 +29,10 @@ export interface KeyVersion {
 }
 
 /** A version that has a value. */
-export interface LiveVersion extends KeyVersion {
+export interface KeyVersionWithValue extends KeyVersion {
   readonly value: ByteString;
 }
 
-export function isLive(version: KeyVersion | null | undefined): version is LiveVersion {
+export function versionHasValue(version: KeyVersion | null | undefined): version is KeyVersionWithValue {
   return version !== null && version !== undefined && version.version !== 0;
 }

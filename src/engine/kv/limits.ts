@@ -5,18 +5,18 @@
 import type { ByteString } from "../../base/byte-string.ts";
 
 /** Quotas limit the number of live keys under a prefix, and the size of those keys and values. History does not count. */
-export const QUOTA_MEASURES = ["keys", "bytes"] as const;
-export const RATE_MEASURES = [
+export const QUOTA_KINDS = ["keys", "bytes"] as const;
+export const RATE_LIMIT_KINDS = [
   "writesPerSecond",
   "writeBytesPerSecond",
   "readsPerSecond",
   "readBytesPerSecond",
 ] as const;
-export const LIMIT_MEASURES = [...QUOTA_MEASURES, ...RATE_MEASURES] as const;
+export const LIMIT_KINDS = [...QUOTA_KINDS, ...RATE_LIMIT_KINDS] as const;
 
-export type QuotaMeasure = (typeof QUOTA_MEASURES)[number];
-export type RateMeasure = (typeof RATE_MEASURES)[number];
-export type LimitMeasure = QuotaMeasure | RateMeasure;
+export type QuotaKind = (typeof QUOTA_KINDS)[number];
+export type RateLimitKind = (typeof RATE_LIMIT_KINDS)[number];
+export type LimitKind = QuotaKind | RateLimitKind;
 
 /** The key prefix or user to which a quota or rate limit applies. Each subject has at most one Limit. */
 export interface LimitSubject {
@@ -29,21 +29,21 @@ export interface LimitSubject {
  * The cluster-wide quotas and rate limits of one prefix or user. An absent field means unlimited. A quota can be 0, but
  * a rate limit cannot.
  */
-export interface Limit extends LimitSubject, Readonly<Partial<Record<LimitMeasure, number>>> {
+export interface UsageLimit extends LimitSubject, Readonly<Partial<Record<LimitKind, number>>> {
   /** In a dry run, calls over the limit are counted and logged, but not rejected. */
   readonly isDryRun: boolean;
 }
 
 /** The number of limits is capped, because each write is checked against all of them. */
-export const MAX_LIMITS = 256;
+export const MAX_USAGE_LIMIT_COUNT = 256;
 export const MAX_LIMIT_NAME_BYTES = 1024;
 
-export function isQuota(measure: LimitMeasure): measure is QuotaMeasure {
+export function isQuota(measure: LimitKind): measure is QuotaKind {
   return measure === "keys" || measure === "bytes";
 }
 
 /** Returns a unique string id for a subject. */
-export function subjectId({ scope, name }: LimitSubject): ByteString {
+export function limitSubjectId({ scope, name }: LimitSubject): ByteString {
   return `${scope} ${name}`;
 }
 
@@ -55,15 +55,15 @@ export function isSameSubject(left: LimitSubject, right: LimitSubject): boolean 
  * Returns a sorted copy of `limits` in which `subject` has the given limit. A null `limit` removes the subject. The
  * other limit objects keep their identity.
  */
-export function withLimit(
-  limits: readonly Limit[],
+export function withLimitSetOrRemoved(
+  limits: readonly UsageLimit[],
   subject: LimitSubject,
-  limit: Limit | null,
-): readonly Limit[] {
+  limit: UsageLimit | null,
+): readonly UsageLimit[] {
   const others = limits.filter((each) => !isSameSubject(each, subject));
   return limit === null
     ? others
-    : [...others, limit].toSorted((a, b) => (subjectId(a) < subjectId(b) ? -1 : 1));
+    : [...others, limit].toSorted((a, b) => (limitSubjectId(a) < limitSubjectId(b) ? -1 : 1));
 }
 
 export function isWellFormedSubject({ scope, name }: LimitSubject): boolean {
@@ -71,25 +71,25 @@ export function isWellFormedSubject({ scope, name }: LimitSubject): boolean {
 }
 
 /** Checks only the types of a limit, so that a committed entry stays valid when the rules in `limitValidationError` change. */
-export function isWellFormedLimit(limit: Limit): boolean {
-  const hasNumbers = LIMIT_MEASURES.map((measure) => limit[measure] ?? 0).every(
+export function isWellFormedLimit(limit: UsageLimit): boolean {
+  const hasNumbers = LIMIT_KINDS.map((measure) => limit[measure] ?? 0).every(
     (n) => Number.isSafeInteger(n) && n >= 0,
   );
   return isWellFormedSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
 }
 
 /** Validates a new limit before it is proposed. Returns an error message, or null if it is valid. */
-export function limitValidationError(limit: Limit): string | null {
+export function limitValidationError(limit: UsageLimit): string | null {
   if (!isWellFormedLimit(limit)) return "the numbers of a limit must be whole, not negative, and below 2^53";
   if (limit.name.length > MAX_LIMIT_NAME_BYTES)
     return `the ${limit.scope} of a limit has at most ${MAX_LIMIT_NAME_BYTES} bytes`;
-  if (LIMIT_MEASURES.every((measure) => limit[measure] === undefined))
+  if (LIMIT_KINDS.every((measure) => limit[measure] === undefined))
     return "a limit needs at least one quota or rate";
-  if (RATE_MEASURES.some((rate) => limit[rate] === 0))
+  if (RATE_LIMIT_KINDS.some((rate) => limit[rate] === 0))
     return "a rate must be at least 1. To stop a user entirely, revoke their roles";
   if (limit.scope === "prefix") return null;
   if (limit.name === "") return "the user of a limit must not be empty";
-  return QUOTA_MEASURES.some((quota) => limit[quota] !== undefined)
+  return QUOTA_KINDS.some((quota) => limit[quota] !== undefined)
     ? "a user can have rates but no quota, because keys have no owner. Set the quota for the prefix that the user writes to"
     : null;
 }

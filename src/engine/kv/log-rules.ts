@@ -43,7 +43,7 @@ export const MAX_RESULT_EVICTIONS_PER_WRITE = 1024;
 export const MAX_CACHED_RESPONSE_BYTES = 1024;
 
 /** A standby can receive a key that is attached to an unknown lease. It assumes this TTL until its agent fetches the real one. */
-export const UNKNOWN_LEASE_TTL_SECONDS = 60;
+export const FALLBACK_LEASE_TTL_SECONDS = 60;
 
 /** The name of the root user, which must exist before authentication is enabled, and of the role that has all permissions. */
 export const ROOT_NAME = "root";

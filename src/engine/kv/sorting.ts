@@ -27,12 +27,12 @@ export function* sortedInSteps<T>(
         to[at] = from[isLeft ? left++ : right++] as T;
         if (++merged < atOnce) continue;
         merged = 0;
-        if (pace.spend(atOnce / 8)) yield;
+        if (pace.chargeAndCheckExhausted(atOnce / 8)) yield;
       }
     }
     [from, to] = [to, from];
   }
-  if (merged > 0 && pace.spend(merged / 8)) yield;
+  if (merged > 0 && pace.chargeAndCheckExhausted(merged / 8)) yield;
   return from;
 }
 
@@ -54,7 +54,7 @@ const MAX_DIGIT_BITS = 11;
  * Returns the positions 0 to `count` - 1, sorted by `numberAt` with a stable radix sort. `numberAt` is called once for
  * each position, and must return integers that differ by at most 2^53.
  */
-export function* radixSortPositions(
+export function* radixSortArrayIndexes(
   count: number,
   numberAt: (position: number) => number,
   pace: WorkBudget,
@@ -128,6 +128,6 @@ export function* forEachBatch(
   for (let start = 0; start < count; start += atOnce) {
     const end = Math.min(count, start + atOnce);
     work(start, end);
-    if (pace.spend((end - start) / 8)) yield;
+    if (pace.chargeAndCheckExhausted((end - start) / 8)) yield;
   }
 }

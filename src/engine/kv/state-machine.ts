@@ -1,4 +1,4 @@
-import { assert, AssertionError, defined } from "../../base/assert.ts";
+import { assert, AssertionError, requireDefined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
@@ -6,16 +6,16 @@ import { applyStoreCommand, compactionRefusal, type StoreCommandOutcome } from "
 import { ClusterInfo } from "./cluster-info.ts";
 import {
   MIN_VERSION_FOR_STAMPS,
-  MIN_VERSION_FOR_BACKWARD_STAMPS,
+  MIN_VERSION_FOR_NONMONOTONIC_TIME,
   MIN_VERSION_FOR_LINEAGE,
   MIN_VERSION_FOR_CLIENT_SESSIONS,
 } from "./cluster-version.ts";
-import type { Command, CommandRefusal, Write, RoutedCall } from "./commands/command.ts";
+import type { Command, CommandRefusal, KeyValueToPut, RetryIds } from "./commands/command.ts";
 import { authorOfCommand } from "./history/author.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import {
   freezeState,
-  freezeParts,
+  freezeRestOfState,
   type FrozenState,
   type KvState,
   type FrozenStateParts,
@@ -25,18 +25,18 @@ import { encodeResultIfFits } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
 import { IncrementalStateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
-import { DamagedValue } from "./damaged-values.ts";
+import { DamagedValueError } from "./damaged-values.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
 import type { PinEvictionHandler } from "./store/pins.ts";
 import { readValueAsString } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
-import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
+import { DEFAULT_STORE_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
-import { LineageRecorder, type Lineage, type ChecksummedEntry } from "./state/lineage.ts";
+import { LineageRecorder, type Lineage, type EntryToChecksum } from "./state/lineage.ts";
 import { mayAddData, declarationOf } from "./commands/declarations.ts";
 import type { CachedResponse, RememberedCall } from "./retries/remembered-calls.ts";
 import type { StandbyStep } from "./standby/standby-step.ts";
-import { applyStandbyStep } from "./standby/apply-step.ts";
+import { applyStandbyCommand } from "./standby/apply-step.ts";
 
 /** The result of a command. The client sees both "applied" and "repeated" as success. */
 export type ApplyResult =
@@ -71,12 +71,12 @@ export class KvStateMachine {
   readonly #tuning: StoreTuning;
   /** The entry after `#appliedIndex`, while it is being applied in several steps. */
   #entryInProgress: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
-  #blockingDamagedValue: DamagedValue | null = null;
+  #damagedValueBlockingApply: DamagedValueError | null = null;
   /** The user and client address to record for the current entry. Null if neither its time nor its author is recorded. */
   #currentEntryAuthor: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
-  constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_TUNING) {
+  constructor(retryWindowCapacity = RETRY_WINDOW_CAPACITY, tuning = DEFAULT_STORE_TUNING) {
     this.#tuning = tuning;
     this.#store.segments.tuning = tuning;
     this.#retryWindow = new RetryWindow(retryWindowCapacity);
@@ -146,8 +146,8 @@ export class KvStateMachine {
   }
 
   /** The damaged value that must be repaired before the current log entry can be applied further. */
-  get blockingDamagedValue(): DamagedValue | null {
-    return this.#blockingDamagedValue;
+  get damagedValueBlockingApply(): DamagedValueError | null {
+    return this.#damagedValueBlockingApply;
   }
 
   /** Returns a key's value, or undefined if the key does not exist. */
@@ -160,12 +160,12 @@ export class KvStateMachine {
   isDuplicate(command: Command): boolean {
     const isRouted =
       command.routed !== null &&
-      this.#retryWindow.sessions.duplicateStatus(command.routed, this.#supportsClientSessions) !== "new";
+      this.#retryWindow.sessions.checkForDuplicate(command.routed, this.#supportsClientSessions) !== "new";
     return isRouted || this.#retryWindow.isDuplicateRequest(command);
   }
 
   /** Returns whether a call may have been applied at `sinceRevision` or later, and then evicted from the retry window. */
-  mayHaveEvictedCall(routed: RoutedCall, sinceRevision: number): boolean {
+  mayHaveEvictedCall(routed: RetryIds, sinceRevision: number): boolean {
     return this.#retryWindow.sessions.mayHaveEvictedCall(routed, sinceRevision);
   }
 
@@ -178,7 +178,7 @@ export class KvStateMachine {
 
   /**
    * Begins to apply the entry at `index`, which must be the next one. Returns null if the entry is unfinished: the
-   * caller must then call `resumeApply`. Throws DamagedValue if the command needs a value that cannot be repaired, after
+   * caller must then call `resumeApply`. Throws DamagedValueError if the command needs a value that cannot be repaired, after
    * which the state machine is unusable.
    */
   beginApply(index: number, command: Command): ApplyResult | null {
@@ -186,14 +186,14 @@ export class KvStateMachine {
     const { routed, timeMs = 0 } = command;
     const isStamped = timeMs > 0 && this.#clusterInfo.version >= MIN_VERSION_FOR_STAMPS;
     if (isStamped)
-      this.#store.stamps.advanceClusterTime(
+      this.#store.stamps.updateClusterTime(
         timeMs,
-        this.#clusterInfo.version >= MIN_VERSION_FOR_BACKWARD_STAMPS,
+        this.#clusterInfo.version >= MIN_VERSION_FOR_NONMONOTONIC_TIME,
       );
     this.#currentEntryAuthor = isStamped ? authorOfCommand(command) : null;
     const { sessions } = this.#retryWindow;
     const admission =
-      routed === null ? "new" : sessions.duplicateStatus(routed, this.#supportsClientSessions);
+      routed === null ? "new" : sessions.checkForDuplicate(routed, this.#supportsClientSessions);
     if (routed !== null && admission !== "new") {
       this.#appliedIndex = index;
       return admission === "expired"
@@ -206,14 +206,14 @@ export class KvStateMachine {
 
   /** Continues to apply the entry that `beginApply` has left unfinished. Returns null if it is still unfinished. */
   resumeApply(): ApplyResult | null {
-    const { command, steps } = defined(this.#entryInProgress, "an entry was begun");
+    const { command, steps } = requireDefined(this.#entryInProgress, "an entry was begun");
     const step = steps.next();
-    this.#blockingDamagedValue = step.done === true ? null : (step.value ?? null);
+    this.#damagedValueBlockingApply = step.done === true ? null : (step.value ?? null);
     if (step.done !== true) return null;
     const outcome = step.value;
-    const result = outcome.kind === "refused" ? outcome : this.#commitWithResult(outcome.result);
-    if (result instanceof DamagedValue) {
-      this.#blockingDamagedValue = result;
+    const result = outcome.kind === "refused" ? outcome : this.#encodeResultAndCommitToStore(outcome.result);
+    if (result instanceof DamagedValueError) {
+      this.#damagedValueBlockingApply = result;
       this.#entryInProgress = { command, steps: yieldThenReturn(outcome) };
       return null;
     }
@@ -227,10 +227,10 @@ export class KvStateMachine {
    */
   skipBlockedEntry(): void {
     assert(
-      this.#blockingDamagedValue?.isLossAccepted === true,
+      this.#damagedValueBlockingApply?.mayApplyLogWithoutRepair === true,
       "the entry waits for a value that is given up",
     );
-    this.#blockingDamagedValue = null;
+    this.#damagedValueBlockingApply = null;
     this.#entryInProgress = null;
     this.#appliedIndex += 1;
   }
@@ -242,25 +242,25 @@ export class KvStateMachine {
   }
 
   /** Updates the log's running checksum (the lineage) with the entry that was just applied or skipped. */
-  addToLineage(entry: ChecksummedEntry): void {
+  addToLineage(entry: EntryToChecksum): void {
     if (this.#clusterInfo.version >= MIN_VERSION_FOR_LINEAGE) this.#lineage.add(entry);
   }
 
   /** Returns a point-in-time view of the state for a snapshot. Only valid between two entries. */
-  freeze(): FrozenState {
+  openFrozenView(): FrozenState {
     return freezeState(this.state);
   }
 
   /** Returns a point-in-time view of the state from which keys and history can be read. The caller must release its `store`. */
-  freezeWithHistory(onEvict: PinEvictionHandler | null = null): FrozenStateParts {
-    return freezeParts(this.state, new FrozenStore(this.#store, "history", onEvict));
+  openFrozenViewWithHistory(onEvict: PinEvictionHandler | null = null): FrozenStateParts {
+    return freezeRestOfState(this.state, new FrozenStore(this.#store, "history", onEvict));
   }
 
   /**
-   * Returns a point-in-time view of the store, which the caller must release. Unlike `freeze`, this may be called while
+   * Returns a point-in-time view of the store, which the caller must release. Unlike `frozenCopy`, this may be called while
    * an entry is partly applied.
    */
-  freezeStore(): FrozenStore {
+  openFrozenViewOfStore(): FrozenStore {
     return new FrozenStore(this.#store, "history");
   }
 
@@ -285,7 +285,7 @@ export class KvStateMachine {
   startHashing(hasKeys: boolean = true): IncrementalStateHash {
     const { store, auth, clusterInfo, retryWindow } = this.state;
     return new IncrementalStateHash(
-      { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retryWindow.freeze() },
+      { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retryWindow.frozenCopy() },
       hasKeys,
     );
   }
@@ -299,7 +299,7 @@ export class KvStateMachine {
     );
     store.segments.tuning = this.#tuning;
     store.counts = this.#store.counts;
-    this.#blockingDamagedValue = null;
+    this.#damagedValueBlockingApply = null;
     this.#entryInProgress = null;
     this.#store = store;
     this.#storeBeingLoaded = null;
@@ -322,14 +322,14 @@ export class KvStateMachine {
   /** Runs a command unless it is a duplicate, or an alarm or standby mode blocks it. Returns null if it needs more steps. */
   #runUnlessDuplicate(index: number, command: Command): ApplyResult | null {
     if (this.#clusterInfo.isStandby && isClientWrite(command)) return { kind: "refused", why: "standby" };
-    const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
-    if (isCorrupt || (this.#clusterInfo.isOutOfSpace && mayAddData(command))) {
+    const isCorrupt = this.#clusterInfo.isBlockedByCorruptAlarm && declarationOf(command).changes === "store";
+    if (isCorrupt || (this.#clusterInfo.hasOutOfSpaceAlarm && mayAddData(command))) {
       // Do not record the request id, so that a retry can take effect after the alarm is cleared.
       return this.#retryWindow.isDuplicateRequest(command)
         ? DUPLICATE_RESULT
         : { kind: "refused", why: isCorrupt ? "corrupt" : "noSpace" };
     }
-    return this.#retryWindow.checkDuplicateAndRecord(index, command)
+    return this.#retryWindow.isDuplicateElseRecord(index, command)
       ? DUPLICATE_RESULT
       : this.#runCommand(command);
   }
@@ -353,7 +353,7 @@ export class KvStateMachine {
         this.#clusterInfo = this.#clusterInfo.withChange(command.change);
         return this.#commitStoreWrites("");
       case "standby":
-        this.#entryInProgress = { command, steps: this.#applyStandbyStep(command.step) };
+        this.#entryInProgress = { command, steps: this.#applyStandbyCommand(command.step) };
         return null;
       default:
         if (command.kind === "compact" && compactionRefusal(this.#store, command.revision) === null)
@@ -366,7 +366,7 @@ export class KvStateMachine {
     }
   }
 
-  *#applyStandbyStep(step: StandbyStep): Steps<StoreCommandOutcome> {
+  *#applyStandbyCommand(step: StandbyStep): Steps<StoreCommandOutcome> {
     const newStore = (): RevisionStore => {
       this.#storeBeingLoaded = new RevisionStore();
       this.#storeBeingLoaded.segments.tuning = this.#tuning;
@@ -374,11 +374,11 @@ export class KvStateMachine {
       return this.#storeBeingLoaded;
     };
     const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
-    const after = yield* applyStandbyStep(
+    const after = yield* applyStandbyCommand(
       {
         ...before,
         logIndex: this.#appliedIndex + 1,
-        recordsTimestamps: this.#currentEntryAuthor !== null,
+        shouldTimestampRevisions: this.#currentEntryAuthor !== null,
         createEmptyStore: newStore,
       },
       step,
@@ -404,14 +404,14 @@ export class KvStateMachine {
    * returns that value without committing. If the value is lost for good, the command is committed and only its
    * response fails.
    */
-  #commitWithResult(result: OperationResult | Buffer): ApplyResult | DamagedValue {
+  #encodeResultAndCommitToStore(result: OperationResult | Buffer): ApplyResult | DamagedValueError {
     if (Buffer.isBuffer(result)) return this.#commitStoreWrites(result.toString("latin1"));
     let response: ByteString | null = null;
     try {
       response = encodeResultIfFits(result, MAX_CACHED_RESPONSE_BYTES);
     } catch (error) {
-      if (!(error instanceof DamagedValue) || error.copySearchState === "abandoned") throw error;
-      if (error.mayBeRepaired) return error;
+      if (!(error instanceof DamagedValueError) || error.intactCopySearchState === "abandoned") throw error;
+      if (error.isRepairStillPossible) return error;
     }
     return response === null
       ? { ...this.#commitStoreWrites(""), long: result }
@@ -450,6 +450,6 @@ function answerToRemember(result: ApplyResult): RememberedCall["answer"] {
 }
 
 /** Returns the last value written to each key. */
-function lastValuePerKey(writes: readonly Write[]): ReadonlyMap<ByteString, ByteString> {
+function lastValuePerKey(writes: readonly KeyValueToPut[]): ReadonlyMap<ByteString, ByteString> {
   return new Map(writes.map(({ key, value }) => [key, value]));
 }

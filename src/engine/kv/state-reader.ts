@@ -13,8 +13,8 @@ type ReadableProperty =
   | "isApplying"
   | "isDuplicate"
   | "mayHaveEvictedCall"
-  | "freezeWithHistory"
-  | "freezeStore";
+  | "openFrozenViewWithHistory"
+  | "openFrozenViewOfStore";
 
 /** The subset of the state machine that api/, watch/ and lease/ may use. */
 export interface StateReader extends Pick<KvStateMachine, ReadableProperty> {

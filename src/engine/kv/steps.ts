@@ -1,10 +1,10 @@
-import type { DamagedValue } from "./damaged-values.ts";
+import type { DamagedValueError } from "./damaged-values.ts";
 
 /**
  * A long computation as a generator, so that the caller can do other work between its steps. The caller must run it to
- * the end or call `return`. A step that yields a DamagedValue is blocked until that value's `onceRepairStateChanges` fires.
+ * the end or call `return`. A step that yields a DamagedValueError is blocked until that value's `onceRepairStateChanges` fires.
  */
-export type Steps<R> = Generator<DamagedValue | void, R, void>;
+export type Steps<R> = Generator<DamagedValueError | void, R, void>;
 
 /** Runs all steps synchronously, and returns the result. */
 export function runAllSteps<R>(steps: Generator<unknown, R, void>): R {
@@ -35,13 +35,13 @@ export class WorkBudget {
   }
 
   /** Charges the work for `keys` keys to the budget. Returns whether it is time to yield. */
-  spend(keys: number): boolean {
+  chargeAndCheckExhausted(keys: number): boolean {
     const before = this.#keysInStep;
     this.#keysInStep += keys;
     // `keys` can be a small fraction. Reading the clock is comparatively slow, so do it only when the total passes a
     // whole number.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
-    if (this.#keysInStep < this.keysPerStep && (isWithinKey || !this.#isPastDeadline())) return false;
+    if (this.#keysInStep < this.keysPerStep && (isWithinKey || !this.#isPastStepDeadline())) return false;
     this.#keysInStep = 0;
     this.#stepDeadlineMs = null;
     return true;
@@ -49,10 +49,10 @@ export class WorkBudget {
 
   /** Returns whether it is time to yield, without charging any work. Use it when the caller limits its own batch size. */
   shouldYield(): boolean {
-    return this.spend(0);
+    return this.chargeAndCheckExhausted(0);
   }
 
-  #isPastDeadline(): boolean {
+  #isPastStepDeadline(): boolean {
     if (this.#nowMs === undefined) return false;
     const nowMs = this.#nowMs();
     this.#stepDeadlineMs ??= nowMs + MAX_STEP_MS;

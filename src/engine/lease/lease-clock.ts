@@ -17,8 +17,8 @@ const EXPIRY_CHECK_INTERVAL_MS = 500;
 const MAX_LEASE_AGING_PER_CHECK_MS = 2 * EXPIRY_CHECK_INTERVAL_MS;
 
 /** A new leader starts the timers of this many leases at a time, with a pause between batches. */
-const LEASES_PER_STEP = 2048;
-const STEP_PAUSE_MS = 1;
+const LEASE_TIMERS_STARTED_PER_BATCH = 2048;
+const PAUSE_BETWEEN_BATCHES_MS = 1;
 
 /** The limit on in-flight revocations. It leaves most of the leader's 4,096 proposal slots to clients. */
 const MAX_REVOCATIONS_IN_FLIGHT = 1000;
@@ -38,12 +38,12 @@ export class LeaseExpiryManager {
   readonly #ttlSaver: LeaseTtlSaver;
   readonly #pendingRevocations: PendingRevocations;
   /** The time of the last expiry check. A long gap after it counts as a process stall, during which leases do not age. */
-  #lastCheckAtMs = Infinity;
-  #totalStallMs = 0;
+  #lastExpiryCheckAtMs = Infinity;
+  #totalProcessStallMs = 0;
   /** The lease deadlines, or null while this server is not the leader. */
   #deadlines: LeaseDeadlines | null = null;
   /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
-  #term: number | null = null;
+  #termOfDeadlines: number | null = null;
   #revocationsInFlight = 0;
   #expiryCheckTimer: Timer | null = null;
 
@@ -71,10 +71,10 @@ export class LeaseExpiryManager {
    * Returns true if this member is the leader, all the leases exist, and no unapplied log entry revokes any of them.
    * They can then be renewed without waiting for the log to be applied.
    */
-  canRenewWithoutApplying(ids: readonly LeaseId[]): boolean {
+  canRenewBeforeLogIsApplied(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
     if (this.#termIfLeader() === null) return false;
-    const revoked = this.#pendingRevocations.leasesRevokedAfter(appliedIndex);
+    const revoked = this.#pendingRevocations.leasesRevokedByEntriesAfter(appliedIndex);
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
 
@@ -82,7 +82,7 @@ export class LeaseExpiryManager {
    * Restarts the leases' TTLs, so that they do not expire while their keep-alive requests are queued. This needs no
    * leadership confirmation, because nothing is acknowledged to a client yet.
    */
-  renewProvisionally(ids: readonly LeaseId[]): void {
+  renewBeforeLeadershipCheck(ids: readonly LeaseId[]): void {
     const term = this.#termIfLeader();
     if (term === null) return;
     const times = this.#currentDeadlines(term);
@@ -118,7 +118,7 @@ export class LeaseExpiryManager {
     const term = this.#termIfLeader();
     if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
-    const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).saveSchedule;
+    const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).ttlSaveSchedule;
     return saving === null ? null : this.#ttlSaver.clearSavedTtl(saving);
   }
 
@@ -129,22 +129,23 @@ export class LeaseExpiryManager {
   }
 
   #scheduleCheck(delayMs: number): void {
-    this.#lastCheckAtMs = this.#clock.nowMs();
+    this.#lastExpiryCheckAtMs = this.#clock.nowMs();
     this.#expiryCheckTimer = this.#clock.setTimer(delayMs, () => {
-      this.#totalStallMs = this.#clock.nowMs() - this.#nowExcludingStallsMs();
-      this.#lastCheckAtMs = this.#clock.nowMs();
+      this.#totalProcessStallMs = this.#clock.nowMs() - this.#nowExcludingStallsMs();
+      this.#lastExpiryCheckAtMs = this.#clock.nowMs();
       const isLeader = this.#termIfLeader() !== null;
       if (!isLeader) this.#discardDeadlines();
-      const hasMore = isLeader && this.#currentDeadlines().scheduleInheritedLeases(LEASES_PER_STEP);
+      const hasMore =
+        isLeader && this.#currentDeadlines().startTimersOfExistingLeases(LEASE_TIMERS_STARTED_PER_BATCH);
       this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_CLUSTER_VERSION;
       const isSaving = savesTimes && this.#ttlSaver.saveDueTtls(this.#currentDeadlines());
-      this.#scheduleCheck(hasMore || isSaving ? STEP_PAUSE_MS : EXPIRY_CHECK_INTERVAL_MS);
+      this.#scheduleCheck(hasMore || isSaving ? PAUSE_BETWEEN_BATCHES_MS : EXPIRY_CHECK_INTERVAL_MS);
     });
   }
 
   #revokeExpired(): void {
-    if (this.#termIfLeader() === null || this.#machine.clusterInfo.isCorrupt) return;
+    if (this.#termIfLeader() === null || this.#machine.clusterInfo.isBlockedByCorruptAlarm) return;
     const times = this.#currentDeadlines();
     let revoked: ReadonlySet<LeaseId> | null = null;
     const skipped: LeaseDeadline[] = [];
@@ -153,7 +154,7 @@ export class LeaseExpiryManager {
       if (time === null) break;
       // Skip a lease that an unapplied log entry already revokes. By the time that a second revocation is applied, a
       // new lease could have the same id, and would be revoked by mistake.
-      revoked ??= this.#pendingRevocations.leasesRevokedAfter(this.#machine.appliedIndex);
+      revoked ??= this.#pendingRevocations.leasesRevokedByEntriesAfter(this.#machine.appliedIndex);
       if (revoked.has(time.lease.id)) {
         skipped.push(time);
         continue;
@@ -179,7 +180,8 @@ export class LeaseExpiryManager {
   /** Returns the monotonic time, excluding process stalls. */
   #nowExcludingStallsMs(): number {
     return (
-      Math.min(this.#clock.nowMs(), this.#lastCheckAtMs + MAX_LEASE_AGING_PER_CHECK_MS) - this.#totalStallMs
+      Math.min(this.#clock.nowMs(), this.#lastExpiryCheckAtMs + MAX_LEASE_AGING_PER_CHECK_MS) -
+      this.#totalProcessStallMs
     );
   }
 
@@ -200,8 +202,8 @@ export class LeaseExpiryManager {
 
   #currentDeadlines(currentTerm: number | null = this.#termIfLeader()): LeaseDeadlines {
     const { leases } = this.#machine.store;
-    if (currentTerm !== this.#term || leases !== this.#deadlines?.leases) this.#discardDeadlines();
-    this.#term = currentTerm;
+    if (currentTerm !== this.#termOfDeadlines || leases !== this.#deadlines?.leases) this.#discardDeadlines();
+    this.#termOfDeadlines = currentTerm;
     return (this.#deadlines ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowExcludingStallsMs() }));
   }
 

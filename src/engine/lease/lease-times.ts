@@ -7,19 +7,19 @@ import { DeadlineHeap, type DeadlineItem } from "./deadlines.ts";
 export interface LeaseDeadline extends DeadlineItem {
   readonly lease: LeaseRecord;
   /** The schedule for saving the remaining TTL in the log. Null for leases shorter than LONG_LEASE_MIN_TTL_SECONDS. */
-  readonly saveSchedule: TtlSaveSchedule | null;
+  readonly ttlSaveSchedule: TtlSaveSchedule | null;
 }
 
 /** Tracks when the leader next saves a long lease's remaining TTL in the log, and whether a renewal must clear a saved TTL. */
 export interface TtlSaveSchedule extends DeadlineItem {
   readonly lease: LeaseRecord;
   /**
-   * `proposedSaveCount` counts the proposals to save this lease's remaining TTL. `clearedSaveCount` counts how many of
+   * `ttlSavesProposed` counts the proposals to save this lease's remaining TTL. `ttlSavesUndoneByRenewal` counts how many of
    * those saves were since cleared by a committed entry, after a renewal. If the two differ, the log may still hold a
    * saved TTL.
    */
-  proposedSaveCount: number;
-  clearedSaveCount: number;
+  ttlSavesProposed: number;
+  ttlSavesUndoneByRenewal: number;
 }
 
 /**
@@ -32,7 +32,7 @@ const LONG_LEASE_MIN_TTL_SECONDS = 120;
  * A saved remaining TTL is rounded up to this minimum, so that after a leader change the client has time to reconnect
  * and renew.
  */
-const MIN_SAVED_TTL_SECONDS = 5;
+const SAVED_TTL_FLOOR_SECONDS = 5;
 
 /** Returns the interval between saves of a lease's remaining TTL: 1/30 of the TTL, clamped to between 10 s and 5 minutes. */
 function ttlSaveIntervalMs({ ttlSeconds }: LeaseRecord): number {
@@ -52,13 +52,13 @@ export class LeaseDeadlines implements LeaseListener {
     () => new Map<LeaseRecord, LeaseDeadline>(),
   );
   readonly #deadlines = new DeadlineHeap<LeaseDeadline>();
-  readonly #saveSchedules = new DeadlineHeap<TtlSaveSchedule>();
-  readonly #leasesToSchedule: Iterator<LeaseRecord>;
+  readonly #ttlSaveSchedules = new DeadlineHeap<TtlSaveSchedule>();
+  readonly #leasesAwaitingTimers: Iterator<LeaseRecord>;
 
   constructor(leases: LeaseReader, clock: Pick<Clock, "nowMs">) {
     this.leases = leases;
     this.#clock = clock;
-    this.#leasesToSchedule = leases.all();
+    this.#leasesAwaitingTimers = leases.all();
     leases.listener = this;
   }
 
@@ -67,9 +67,9 @@ export class LeaseDeadlines implements LeaseListener {
   }
 
   /** Starts the timers of up to `count` leases from earlier terms. Returns whether there may be more. */
-  scheduleInheritedLeases(count: number): boolean {
+  startTimersOfExistingLeases(count: number): boolean {
     for (let left = count; left > 0; left--) {
-      const next = this.#leasesToSchedule.next();
+      const next = this.#leasesAwaitingTimers.next();
       if (next.done === true) return false;
       this.deadlineOf(next.value);
     }
@@ -82,9 +82,9 @@ export class LeaseDeadlines implements LeaseListener {
       const proposed = Number(lease.remainingSeconds !== null);
       const isLong = proposed > 0 || lease.ttlSeconds >= LONG_LEASE_MIN_TTL_SECONDS;
       const saving = isLong
-        ? { lease, dueAtMs: 0, heapIndex: -1, proposedSaveCount: proposed, clearedSaveCount: 0 }
+        ? { lease, dueAtMs: 0, heapIndex: -1, ttlSavesProposed: proposed, ttlSavesUndoneByRenewal: 0 }
         : null;
-      time = { lease, dueAtMs: 0, heapIndex: -1, saveSchedule: saving };
+      time = { lease, dueAtMs: 0, heapIndex: -1, ttlSaveSchedule: saving };
       this.#shardOf(lease).set(lease, time);
       this.setExpiry(time, lease.remainingSeconds ?? lease.ttlSeconds);
     }
@@ -96,7 +96,7 @@ export class LeaseDeadlines implements LeaseListener {
     const nowMs = this.#clock.nowMs();
     time.dueAtMs = nowMs + 1000 * seconds;
     this.#deadlines.addOrUpdate(time);
-    if (time.saveSchedule !== null) this.#scheduleSave(time.saveSchedule, nowMs);
+    if (time.ttlSaveSchedule !== null) this.#scheduleTtlSave(time.ttlSaveSchedule, nowMs);
   }
 
   /**
@@ -107,23 +107,23 @@ export class LeaseDeadlines implements LeaseListener {
     const nowMs = this.#clock.nowMs();
     const due: SavedTtl[] = [];
     while (due.length < count) {
-      const next = this.#saveSchedules.earliest;
+      const next = this.#ttlSaveSchedules.earliest;
       if (next === null || next.dueAtMs > nowMs) break;
       const { id, grantIndex } = next.lease;
       const remainingSeconds = Math.max(
-        MIN_SAVED_TTL_SECONDS,
+        SAVED_TTL_FLOOR_SECONDS,
         Math.ceil((this.deadlineOf(next.lease).dueAtMs - nowMs) / 1000),
       );
       due.push({ id, grantIndex, remainingSeconds });
-      next.proposedSaveCount += 1;
-      this.#scheduleSave(next, nowMs);
+      next.ttlSavesProposed += 1;
+      this.#scheduleTtlSave(next, nowMs);
     }
     return due;
   }
 
-  #scheduleSave(saving: TtlSaveSchedule, nowMs: number): void {
+  #scheduleTtlSave(saving: TtlSaveSchedule, nowMs: number): void {
     saving.dueAtMs = nowMs + ttlSaveIntervalMs(saving.lease);
-    this.#saveSchedules.addOrUpdate(saving);
+    this.#ttlSaveSchedules.addOrUpdate(saving);
   }
 
   /**
@@ -150,7 +150,7 @@ export class LeaseDeadlines implements LeaseListener {
     const time = this.#shardOf(lease).get(lease);
     if (time === undefined) return;
     this.#deadlines.delete(time);
-    if (time.saveSchedule !== null) this.#saveSchedules.delete(time.saveSchedule);
+    if (time.ttlSaveSchedule !== null) this.#ttlSaveSchedules.delete(time.ttlSaveSchedule);
     this.#shardOf(lease).delete(lease);
   }
 

@@ -9,33 +9,33 @@ import type { LogIndex } from "../raft/entry.ts";
  */
 export class PendingRevocations {
   readonly #node: Pick<Node, "status" | "entryAt">;
-  /** The term and log range for which `#revokedLeaseIds` is cached. */
-  #term = -1;
-  #appliedIndex: LogIndex = 0;
-  #lastLogIndex: LogIndex = 0;
-  #revokedLeaseIds = new Set<LeaseId>();
+  /** The term and log range for which `#leasesPendingRevocation` is cached. */
+  #termWhenCached = -1;
+  #appliedIndexWhenCached: LogIndex = 0;
+  #lastLogIndexWhenCached: LogIndex = 0;
+  #leasesPendingRevocation = new Set<LeaseId>();
 
   constructor(node: Pick<Node, "status" | "entryAt">) {
     this.#node = node;
   }
 
-  leasesRevokedAfter(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
+  leasesRevokedByEntriesAfter(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
     const { currentTerm, lastLogIndex } = this.#node.status();
     if (
-      currentTerm === this.#term &&
-      appliedIndex === this.#appliedIndex &&
-      lastLogIndex === this.#lastLogIndex
+      currentTerm === this.#termWhenCached &&
+      appliedIndex === this.#appliedIndexWhenCached &&
+      lastLogIndex === this.#lastLogIndexWhenCached
     )
-      return this.#revokedLeaseIds;
-    this.#term = currentTerm;
-    this.#appliedIndex = appliedIndex;
-    this.#lastLogIndex = lastLogIndex;
-    this.#revokedLeaseIds = new Set();
+      return this.#leasesPendingRevocation;
+    this.#termWhenCached = currentTerm;
+    this.#appliedIndexWhenCached = appliedIndex;
+    this.#lastLogIndexWhenCached = lastLogIndex;
+    this.#leasesPendingRevocation = new Set();
     for (let index = appliedIndex + 1; index <= lastLogIndex; index++) {
       const { payload } = this.#node.entryAt(index);
       const id = payload.kind === "command" ? revokedLeaseOf(payload.command) : null;
-      if (id !== null) this.#revokedLeaseIds.add(id);
+      if (id !== null) this.#leasesPendingRevocation.add(id);
     }
-    return this.#revokedLeaseIds;
+    return this.#leasesPendingRevocation;
   }
 }

@@ -13,17 +13,17 @@ import type { TtlSaveSchedule, LeaseDeadlines } from "./lease-times.ts";
 /** The maximum number of leases per log entry. A full entry has about 20 KB, and takes 1 to 2 ms to apply. */
 const MAX_LEASES_PER_ENTRY = 1000;
 
-interface TtlResetBatch {
-  readonly savedTtls: SavedTtl[];
-  readonly commitResult: Promise<boolean>;
+interface BatchOfTtlsToClear {
+  readonly ttlsToClear: SavedTtl[];
+  readonly didCommit: Promise<boolean>;
 }
 
 export class LeaseTtlSaver {
   readonly #node: Pick<Node, "execute">;
   /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
-  #resetBatch: TtlResetBatch | null = null;
+  #batchOfTtlsToClear: BatchOfTtlsToClear | null = null;
   /** The number of saved TTLs in the entry that is in flight. */
-  #ttlsInFlight = 0;
+  #inFlightTtlCount = 0;
 
   constructor(node: Pick<Node, "execute">) {
     this.#node = node;
@@ -34,12 +34,12 @@ export class LeaseTtlSaver {
    * flight. Returns whether more TTLs may be due.
    */
   saveDueTtls(times: LeaseDeadlines): boolean {
-    if (this.#ttlsInFlight === 0) {
+    if (this.#inFlightTtlCount === 0) {
       const due = times.takeTtlsToSave(MAX_LEASES_PER_ENTRY);
-      this.#ttlsInFlight = due.length;
-      if (due.length > 0) void this.#propose(due).finally(() => (this.#ttlsInFlight = 0));
+      this.#inFlightTtlCount = due.length;
+      if (due.length > 0) void this.#propose(due).finally(() => (this.#inFlightTtlCount = 0));
     }
-    return this.#ttlsInFlight === MAX_LEASES_PER_ENTRY;
+    return this.#inFlightTtlCount === MAX_LEASES_PER_ENTRY;
   }
 
   /**
@@ -47,13 +47,13 @@ export class LeaseTtlSaver {
    * to clear.
    */
   clearSavedTtl(time: TtlSaveSchedule): Promise<boolean> | null {
-    const { proposedSaveCount, lease } = time;
-    if (time.clearedSaveCount === proposedSaveCount) return null;
-    const { savedTtls, commitResult } = (this.#resetBatch ??= this.#startResetBatch());
-    savedTtls.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
-    if (savedTtls.length === MAX_LEASES_PER_ENTRY) this.#resetBatch = null;
-    return commitResult.then((isDone) => {
-      if (isDone) time.clearedSaveCount = Math.max(time.clearedSaveCount, proposedSaveCount);
+    const { ttlSavesProposed, lease } = time;
+    if (time.ttlSavesUndoneByRenewal === ttlSavesProposed) return null;
+    const { ttlsToClear, didCommit } = (this.#batchOfTtlsToClear ??= this.#startBatchOfTtlsToClear());
+    ttlsToClear.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
+    if (ttlsToClear.length === MAX_LEASES_PER_ENTRY) this.#batchOfTtlsToClear = null;
+    return didCommit.then((isDone) => {
+      if (isDone) time.ttlSavesUndoneByRenewal = Math.max(time.ttlSavesUndoneByRenewal, ttlSavesProposed);
       return isDone;
     });
   }
@@ -62,13 +62,13 @@ export class LeaseTtlSaver {
    * Starts a batch of saved TTLs to clear. It is proposed in a microtask, so the term cannot change between the
    * renewals and the proposal.
    */
-  #startResetBatch(): TtlResetBatch {
+  #startBatchOfTtlsToClear(): BatchOfTtlsToClear {
     const savedTtls: SavedTtl[] = [];
     const isCommitted = Promise.resolve().then(() => {
-      if (this.#resetBatch?.savedTtls === savedTtls) this.#resetBatch = null;
+      if (this.#batchOfTtlsToClear?.ttlsToClear === savedTtls) this.#batchOfTtlsToClear = null;
       return this.#propose(savedTtls);
     });
-    return { savedTtls, commitResult: isCommitted };
+    return { ttlsToClear: savedTtls, didCommit: isCommitted };
   }
 
   async #propose(savedTtls: readonly SavedTtl[]): Promise<boolean> {

@@ -18,7 +18,7 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
  * A batch of entries is postponed to the next turn only if it has at least this many. Applying a smaller batch at once
  * costs less than running an extra turn.
  */
-const MIN_ENTRIES_TO_POSTPONE = 4;
+const MIN_ENTRIES_TO_POSTPONE_APPLY = 4;
 
 /**
  * Commands that can be slow, because they read values from disk or have thousands of writes. After each, the applier
@@ -68,7 +68,7 @@ export class Applier {
   apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
-    if (mayPostpone && committed.length >= MIN_ENTRIES_TO_POSTPONE && !this.hasQueuedEntries) {
+    if (mayPostpone && committed.length >= MIN_ENTRIES_TO_POSTPONE_APPLY && !this.hasQueuedEntries) {
       this.#postponedEntries = committed;
       return false;
     }

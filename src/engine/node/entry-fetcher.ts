@@ -14,23 +14,23 @@ const READ_RETRY_DELAY_MS = 100;
  * One log read is limited to the bytes that the transfer rate limit allows in this many seconds. Snapshot transfers
  * share that rate limit, so a larger read would starve them.
  */
-const TRANSFER_SECONDS_PER_READ = 1 / 16;
+const RATE_LIMIT_BURST_SECONDS = 1 / 16;
 
-export class EntryFetcher {
+export class DiskEntryFetcher {
   readonly #node: NodeContext;
   readonly #rateLimiter: TransferRateLimiter;
   readonly #waits = new CancellableWaits();
   readonly #fetchesInFlight = new Set<Promise<unknown>>();
-  readonly #onUnreadable: () => void;
+  readonly #onDiskReadFailed: () => void;
 
   constructor(node: NodeContext, rate: TransferRateLimiter, onUnreadable: () => void) {
-    this.#onUnreadable = onUnreadable;
+    this.#onDiskReadFailed = onUnreadable;
     this.#node = node;
     this.#rateLimiter = rate;
   }
 
   startFetch(wanted: LogFetch): void {
-    const running: Promise<unknown> = this.#serveFetch(wanted)
+    const running: Promise<unknown> = this.#readEntriesAndPassToRaft(wanted)
       .catch(this.#node.fail)
       .finally(() => this.#fetchesInFlight.delete(running));
     this.#fetchesInFlight.add(running);
@@ -42,13 +42,13 @@ export class EntryFetcher {
     await Promise.all(this.#fetchesInFlight);
   }
 
-  async #serveFetch(wanted: LogFetch): Promise<void> {
+  async #readEntriesAndPassToRaft(wanted: LogFetch): Promise<void> {
     const { raft, requestTurn } = this.#node;
     const isDiscarded = wanted.from < raft.status().firstLogIndex;
     const fetched = isDiscarded ? await this.#readCompactedEntries(wanted) : await this.#read(wanted);
     if (this.#waits.isCancelled) return;
-    if (fetched === null && wanted.from >= raft.status().firstLogIndex) this.#onUnreadable();
-    if (!raft.handleFetched(wanted, fetched))
+    if (fetched === null && wanted.from >= raft.status().firstLogIndex) this.#onDiskReadFailed();
+    if (!raft.handleFetchedEntries(wanted, fetched))
       throw new RaftKvError(
         "corruption",
         `entry ${wanted.from} of the log can no longer be read, and is not applied yet`,
@@ -63,10 +63,11 @@ export class EntryFetcher {
   async #readCompactedEntries(wanted: LogFetch): Promise<FetchedEntries | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
     if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;
-    const burstBytes = TRANSFER_SECONDS_PER_READ * this.#node.snapshots.transferBytesPerSecond;
+    const burstBytes = RATE_LIMIT_BURST_SECONDS * this.#node.snapshots.transferBytesPerSecond;
     const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.maxMessageBytes, burstBytes));
     const fetched = await this.#read({ ...wanted, maxBytes });
-    if (fetched !== null) await this.#pause(this.#rateLimiter.reserve(entriesByteLength(fetched.entries)));
+    if (fetched !== null)
+      await this.#pause(this.#rateLimiter.reserveAndGetDelayMs(entriesByteLength(fetched.entries)));
     return fetched;
   }
 

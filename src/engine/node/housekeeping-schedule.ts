@@ -9,8 +9,8 @@ import { READ_APPLY_TIMEOUT_MS } from "./linearizable-reads.ts";
 
 /** A node is idle after this long without work. All pending reads have timed out by then. */
 const IDLE_AFTER_MS = READ_APPLY_TIMEOUT_MS + 300;
-const BUSY_INTERVAL_MS = 100;
-const IDLE_INTERVAL_MS = 1000;
+const RUN_INTERVAL_WHEN_BUSY_MS = 100;
+const RUN_INTERVAL_WHEN_IDLE_MS = 1000;
 
 export class HousekeepingSchedule {
   /** Whether the next turn runs housekeeping. */
@@ -18,14 +18,14 @@ export class HousekeepingSchedule {
   /** Whether the last turn ran housekeeping. */
   ranLastTurn = false;
   readonly #tickMs: number;
-  readonly #onIdlePeriodEnded: () => void;
+  readonly #onActivityResumed: () => void;
   #sinceLastActivityMs = 0;
   #sinceLastRunMs = 0;
 
   /** Calls `onBusy` when the node is no longer idle. */
   constructor(tickMs: number, onBusy: () => void) {
     this.#tickMs = tickMs;
-    this.#onIdlePeriodEnded = onBusy;
+    this.#onActivityResumed = onBusy;
   }
 
   get isIdle(): boolean {
@@ -36,7 +36,7 @@ export class HousekeepingSchedule {
   recordActivity(): void {
     const wasIdle = this.isIdle;
     this.#sinceLastActivityMs = 0;
-    if (wasIdle) this.#onIdlePeriodEnded();
+    if (wasIdle) this.#onActivityResumed();
   }
 
   recordRun(): void {
@@ -48,7 +48,8 @@ export class HousekeepingSchedule {
   tick(): boolean {
     this.#sinceLastActivityMs += this.#tickMs;
     this.#sinceLastRunMs += this.#tickMs;
-    this.isDue ||= this.#sinceLastRunMs >= (this.isIdle ? IDLE_INTERVAL_MS : BUSY_INTERVAL_MS);
+    this.isDue ||=
+      this.#sinceLastRunMs >= (this.isIdle ? RUN_INTERVAL_WHEN_IDLE_MS : RUN_INTERVAL_WHEN_BUSY_MS);
     return this.isDue;
   }
 }

@@ -22,8 +22,8 @@ import type { Raft } from "../raft/raft.ts";
 import type { RaftStatus } from "../raft/status.ts";
 import type { ReadRequester } from "../raft/reads.ts";
 import type { Clock } from "../../base/clock.ts";
-import type { NodeMeter } from "./node-parts.ts";
-import type { PeerReply, ReadIndex, ReadIndexReply } from "./peer-message.ts";
+import type { NodeMetricsRecorder } from "./node-parts.ts";
+import type { PeerReply, ReadIndexRequest, ReadIndexReply } from "./peer-message.ts";
 import { AppendPacer } from "./pipeline.ts";
 import type { Transport } from "./transport.ts";
 
@@ -55,7 +55,7 @@ export interface LeadershipConfirmation {
 
 const RESOLVED_TRUE = Promise.resolve(true);
 const RESOLVED_FALSE = Promise.resolve(false);
-const UNCONFIRMED: LeadershipConfirmation = {
+const LEADERSHIP_NOT_CONFIRMED: LeadershipConfirmation = {
   majorityAcknowledged: RESOLVED_FALSE,
   waitUntilApplied: () => RESOLVED_FALSE,
 };
@@ -72,21 +72,21 @@ export interface LinearizableReadsDependencies {
     Raft,
     | "requestReadIndex"
     | "readIndexWithoutHeartbeat"
-    | "markAwaitedByFollower"
+    | "markEntryAwaitedByFollower"
     | "status"
     | "learnCommitted"
     | "termAt"
   >;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
-  /** The maximum number of pending reads. Both local reads and ReadIndex requests from other servers count. */
+  /** The maximum number of pending reads. Both local reads and ReadIndexRequest requests from other servers count. */
   readonly maxPendingReads: number;
   /** Requests a turn of the driver loop. */
   readonly wake: () => void;
-  readonly meter?: NodeMeter;
+  readonly meter?: NodeMetricsRecorder;
 }
 
-/** Answers another server's ReadIndex request. `readIndex` is null if this server could not confirm its leadership. */
+/** Answers another server's ReadIndexRequest request. `readIndex` is null if this server could not confirm its leadership. */
 type ReadIndexCallback = (readIndex: LogIndex | null) => void;
 
 interface ReadGroup {
@@ -97,7 +97,7 @@ interface ReadGroup {
 }
 
 /** A group of reads that has requested its read index. */
-interface RequestedReadGroup extends ReadGroup {
+interface ReadGroupSentToLeader extends ReadGroup {
   readonly leaderId: MemberId;
   /** The term of the leader that was asked. */
   readonly term: Term;
@@ -105,7 +105,7 @@ interface RequestedReadGroup extends ReadGroup {
 }
 
 /** A group of reads that has its read index, and waits for it to be applied. */
-interface ConfirmedReadGroup extends RequestedReadGroup {
+interface ConfirmedReadGroup extends ReadGroupSentToLeader {
   readonly readIndex: LogIndex;
   readonly confirmedAtMs: number;
 }
@@ -113,27 +113,27 @@ interface ConfirmedReadGroup extends RequestedReadGroup {
 export class LinearizableReads {
   readonly #dependencies: LinearizableReadsDependencies;
   /** The reads that have not requested a read index yet. */
-  #nextGroup = emptyGroup();
+  #nextReadGroup = createEmptyReadGroup();
   /** The groups that wait for a read index from the local Raft core. */
-  #awaitingQuorum = new SequentialIdMap<RequestedReadGroup>();
+  #groupsAwaitingQuorum = new SequentialIdMap<ReadGroupSentToLeader>();
   /** The groups that wait for a read index from a remote leader. */
-  #awaitingLeader: RequestedReadGroup[] = [];
-  readonly #readIndexPipeline: AppendPacer;
+  #groupsAwaitingLeader: ReadGroupSentToLeader[] = [];
+  readonly #readIndexRequestPacer: AppendPacer;
   /** The groups that wait for their read index to be applied, in order of confirmation. */
-  #awaitingApply: ConfirmedReadGroup[] = [];
+  #groupsAwaitingApply: ConfirmedReadGroup[] = [];
   #nextReadId: ReadId = 1;
   #pendingReadCount = 0;
   #isStopped = false;
-  #lowestReadIndex: LogIndex = Infinity;
+  #lowestReadIndexSinceStartup: LogIndex = Infinity;
 
   constructor(parts: LinearizableReadsDependencies) {
     this.#dependencies = parts;
-    this.#readIndexPipeline = new AppendPacer(parts.clock, parts.wake);
+    this.#readIndexRequestPacer = new AppendPacer(parts.clock, parts.wake);
   }
 
   /** The lowest read index confirmed since this process started, or Infinity. */
-  get lowestReadIndex(): LogIndex {
-    return this.#lowestReadIndex;
+  get lowestReadIndexSinceStartup(): LogIndex {
+    return this.#lowestReadIndexSinceStartup;
   }
 
   /** Resolves to "ready" when the state machine can serve a linearizable read. */
@@ -149,7 +149,7 @@ export class LinearizableReads {
   confirmLeadership(asker?: ReadRequester): LeadershipConfirmation {
     const { raft, appliedIndex } = this.#dependencies;
     const leads = (): boolean => raft.status().role === "leader";
-    if (this.#isStopped || !leads()) return UNCONFIRMED;
+    if (this.#isStopped || !leads()) return LEADERSHIP_NOT_CONFIRMED;
     // Check the role again after the read. A deposed leader's read can also succeed, with a read index from the new
     // leader.
     const applied = (read: Promise<ReadReadiness>): Promise<boolean> =>
@@ -170,14 +170,15 @@ export class LinearizableReads {
     };
   }
 
-  /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
-  async handleReadIndex({ asker }: ReadIndex): Promise<ReadIndexReply> {
+  /** Handles a ReadIndexRequest request of another server. Rejects with RaftKvError "overloaded". */
+  async handleReadIndex({ asker }: ReadIndexRequest): Promise<ReadIndexReply> {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
     const { raft, wake } = this.#dependencies;
     const readIndex =
       (asker === undefined ? null : raft.readIndexWithoutHeartbeat(asker)) ??
       (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().readIndexCallbacks.push(settle)));
-    if (asker !== undefined && readIndex !== null && raft.markAwaitedByFollower(asker.id, readIndex)) wake();
+    if (asker !== undefined && readIndex !== null && raft.markEntryAwaitedByFollower(asker.id, readIndex))
+      wake();
     // The requester takes `indexTerm` as proof that the read index is committed, so send it only in that case. A new
     // leader's read index is its no-op, which may never commit.
     const indexTerm =
@@ -190,40 +191,40 @@ export class LinearizableReads {
    * so that the request is sent in the same turn.
    */
   requestReadIndex(): void {
-    const { localReadCount, readIndexCallbacks } = this.#nextGroup;
+    const { localReadCount, readIndexCallbacks } = this.#nextReadGroup;
     if (localReadCount === 0 && readIndexCallbacks.length === 0) return;
     const { id, currentTerm: term } = this.#dependencies.raft.status();
     const read = this.#dependencies.raft.requestReadIndex(this.#nextReadId);
     if (read.kind === "accepted") {
-      this.#awaitingQuorum.set(this.#nextReadId, {
-        ...this.#takeNextGroup(),
+      this.#groupsAwaitingQuorum.set(this.#nextReadId, {
+        ...this.#takeNextReadGroup(),
         leaderId: id,
         term,
         requestedAtMs: this.#dependencies.clock.nowMs(),
       });
       this.#nextReadId += 1;
     } else if (read.leaderId === null) {
-      this.#fail(this.#takeNextGroup(), read);
+      this.#fail(this.#takeNextReadGroup(), read);
     } else {
       this.#answerReadIndexRequests(readIndexCallbacks, null);
       if (
         localReadCount > 0 &&
-        (this.#awaitingLeader.length === 0 || this.#readIndexPipeline.canPipelineNow())
+        (this.#groupsAwaitingLeader.length === 0 || this.#readIndexRequestPacer.canPipelineNow())
       )
-        this.#askLeader(id, read.leaderId, term);
+        this.#askLeaderForReadIndex(id, read.leaderId, term);
     }
   }
 
   /** Records confirmed read indexes, and answers the reads that are ready or have failed. Runs after entries are applied. */
   settleReads(outcomes: readonly ReadIndexOutcome[], status: RaftStatus): void {
     for (const { readId, readIndex } of outcomes) {
-      const group = this.#awaitingQuorum.get(readId);
-      this.#awaitingQuorum.delete(readId);
+      const group = this.#groupsAwaitingQuorum.get(readId);
+      this.#groupsAwaitingQuorum.delete(readId);
       if (group === undefined) continue;
       if (readIndex === null) this.#fail(group, { kind: "notLeader", leaderId: status.leaderId });
       else this.#onReadIndexConfirmed(group, readIndex);
     }
-    this.#resolveAppliedReads();
+    this.#resolveReadsUpToAppliedIndex();
     this.#failReadsOfLostLeader(status);
     this.#failTimedOutReads();
   }
@@ -232,14 +233,14 @@ export class LinearizableReads {
   stop(): void {
     this.#isStopped = true;
     const all = [
-      this.#takeNextGroup(),
-      ...this.#awaitingLeader,
-      ...this.#awaitingQuorum.values(),
-      ...this.#awaitingApply,
+      this.#takeNextReadGroup(),
+      ...this.#groupsAwaitingLeader,
+      ...this.#groupsAwaitingQuorum.values(),
+      ...this.#groupsAwaitingApply,
     ];
-    this.#awaitingLeader = [];
-    this.#awaitingQuorum = new SequentialIdMap();
-    this.#awaitingApply = [];
+    this.#groupsAwaitingLeader = [];
+    this.#groupsAwaitingQuorum = new SequentialIdMap();
+    this.#groupsAwaitingApply = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
   }
 
@@ -250,29 +251,29 @@ export class LinearizableReads {
   #joinNextGroup(): ReadGroup {
     this.#pendingReadCount += 1;
     this.#dependencies.wake();
-    return this.#nextGroup;
+    return this.#nextReadGroup;
   }
 
-  #takeNextGroup(): ReadGroup {
-    const group = this.#nextGroup;
-    this.#nextGroup = emptyGroup();
+  #takeNextReadGroup(): ReadGroup {
+    const group = this.#nextReadGroup;
+    this.#nextReadGroup = createEmptyReadGroup();
     return group;
   }
 
-  #askLeader(id: MemberId, leaderId: MemberId, term: Term): void {
+  #askLeaderForReadIndex(id: MemberId, leaderId: MemberId, term: Term): void {
     const { transport, wake, clock } = this.#dependencies;
-    const group = { ...this.#takeNextGroup(), leaderId, term, requestedAtMs: clock.nowMs() };
-    this.#awaitingLeader.push(group);
-    const ended = this.#readIndexPipeline.recordSend();
+    const group = { ...this.#takeNextReadGroup(), leaderId, term, requestedAtMs: clock.nowMs() };
+    this.#groupsAwaitingLeader.push(group);
+    const ended = this.#readIndexRequestPacer.startTrackingMessage();
     transport.send(leaderId, { kind: "readIndex", asker: { id, term } }, (reply) => {
       ended(reply !== null);
-      if (!remove(this.#awaitingLeader, group)) return;
+      if (!remove(this.#groupsAwaitingLeader, group)) return;
       this.#handleReply(group, reply);
       wake();
     });
   }
 
-  #handleReply(group: RequestedReadGroup, reply: PeerReply | null): void {
+  #handleReply(group: ReadGroupSentToLeader, reply: PeerReply | null): void {
     const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
     const term = reply?.kind === "readIndexReply" ? reply.indexTerm : undefined;
     if (readIndex !== null && term !== undefined)
@@ -282,19 +283,19 @@ export class LinearizableReads {
     else this.#fail(group, unavailableOutcome(group, "does not lead any more"));
   }
 
-  #onReadIndexConfirmed(group: RequestedReadGroup, readIndex: LogIndex): void {
-    this.#lowestReadIndex = Math.min(this.#lowestReadIndex, readIndex);
+  #onReadIndexConfirmed(group: ReadGroupSentToLeader, readIndex: LogIndex): void {
+    this.#lowestReadIndexSinceStartup = Math.min(this.#lowestReadIndexSinceStartup, readIndex);
     this.#answerReadIndexRequests(group.readIndexCallbacks, readIndex);
     const confirmedMs = this.#dependencies.clock.nowMs();
     this.#dependencies.meter?.recordConfirmedRead(confirmedMs - group.requestedAtMs);
-    this.#awaitingApply.push({ ...group, readIndex, confirmedAtMs: confirmedMs });
+    this.#groupsAwaitingApply.push({ ...group, readIndex, confirmedAtMs: confirmedMs });
   }
 
-  #resolveAppliedReads(): void {
-    if (this.#awaitingApply.length === 0) return;
+  #resolveReadsUpToAppliedIndex(): void {
+    if (this.#groupsAwaitingApply.length === 0) return;
     const appliedIndex = this.#dependencies.appliedIndex();
-    const ready = this.#awaitingApply.filter(({ readIndex }) => readIndex <= appliedIndex);
-    this.#awaitingApply = this.#awaitingApply.filter(({ readIndex }) => readIndex > appliedIndex);
+    const ready = this.#groupsAwaitingApply.filter(({ readIndex }) => readIndex <= appliedIndex);
+    this.#groupsAwaitingApply = this.#groupsAwaitingApply.filter(({ readIndex }) => readIndex > appliedIndex);
     for (const group of ready) this.#answer(group, { kind: "ready" });
   }
 
@@ -303,16 +304,17 @@ export class LinearizableReads {
    * knows that its read index is committed.
    */
   #failReadsOfLostLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
-    if (this.#awaitingApply.length === 0 && this.#awaitingLeader.length === 0) return;
-    const hasLostLeader = (group: RequestedReadGroup): boolean =>
+    if (this.#groupsAwaitingApply.length === 0 && this.#groupsAwaitingLeader.length === 0) return;
+    const hasLostLeader = (group: ReadGroupSentToLeader): boolean =>
       group.term !== currentTerm || group.leaderId !== leaderId;
     const isLost = (group: ConfirmedReadGroup): boolean =>
       group.readIndex > commitIndex && hasLostLeader(group);
-    const lost: RequestedReadGroup[] = this.#awaitingApply.filter(isLost);
-    if (lost.length > 0) this.#awaitingApply = this.#awaitingApply.filter((group) => !isLost(group));
-    if (this.#awaitingLeader.some(hasLostLeader)) {
-      lost.push(...this.#awaitingLeader.filter(hasLostLeader));
-      this.#awaitingLeader = this.#awaitingLeader.filter((group) => !hasLostLeader(group));
+    const lost: ReadGroupSentToLeader[] = this.#groupsAwaitingApply.filter(isLost);
+    if (lost.length > 0)
+      this.#groupsAwaitingApply = this.#groupsAwaitingApply.filter((group) => !isLost(group));
+    if (this.#groupsAwaitingLeader.some(hasLostLeader)) {
+      lost.push(...this.#groupsAwaitingLeader.filter(hasLostLeader));
+      this.#groupsAwaitingLeader = this.#groupsAwaitingLeader.filter((group) => !hasLostLeader(group));
       // With these requests no longer in flight, the next group can request its read index.
       this.#dependencies.wake();
     }
@@ -327,13 +329,17 @@ export class LinearizableReads {
 
   #failTimedOutReads(): void {
     const oldestMs = this.#dependencies.clock.nowMs() - READ_APPLY_TIMEOUT_MS;
-    for (let group = this.#awaitingApply[0]; group !== undefined; group = this.#awaitingApply[0]) {
+    for (
+      let group = this.#groupsAwaitingApply[0];
+      group !== undefined;
+      group = this.#groupsAwaitingApply[0]
+    ) {
       if (group.confirmedAtMs > oldestMs) return;
-      this.#awaitingApply.shift();
+      this.#groupsAwaitingApply.shift();
       this.#fail(group, {
         kind: "unavailable",
         why: "this server is behind the leader",
-        resume: this.#createResumeCallback(group),
+        resume: this.#createCallbackToKeepWaiting(group),
       });
     }
   }
@@ -342,13 +348,13 @@ export class LinearizableReads {
    * Creates the `resume` function for the reads in `late`, which timed out before their read index was applied. The
    * function waits again for the same index. Reads that resume concurrently share one new group.
    */
-  #createResumeCallback(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
+  #createCallbackToKeepWaiting(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
     let group: ConfirmedReadGroup | null = null;
     return () => {
       if (this.#isStopped || this.#isFull) return this.waitUntilReadable();
-      if (group === null || !this.#awaitingApply.includes(group)) {
-        group = { ...late, ...emptyGroup(), confirmedAtMs: this.#dependencies.clock.nowMs() };
-        this.#awaitingApply.push(group);
+      if (group === null || !this.#groupsAwaitingApply.includes(group)) {
+        group = { ...late, ...createEmptyReadGroup(), confirmedAtMs: this.#dependencies.clock.nowMs() };
+        this.#groupsAwaitingApply.push(group);
       }
       group.localReadCount += 1;
       this.#pendingReadCount += 1;
@@ -369,7 +375,7 @@ export class LinearizableReads {
   }
 
   /**
-   * Answers the ReadIndex requests of other servers. It empties the list, so that they are not answered again if the
+   * Answers the ReadIndexRequest requests of other servers. It empties the list, so that they are not answered again if the
    * read group fails later.
    */
   #answerReadIndexRequests(remoteReaders: ReadIndexCallback[], readIndex: LogIndex | null): void {
@@ -378,16 +384,16 @@ export class LinearizableReads {
   }
 }
 
-function emptyGroup(): ReadGroup {
+function createEmptyReadGroup(): ReadGroup {
   return { localReadCount: 0, outcome: Promise.withResolvers(), readIndexCallbacks: [] };
 }
 
-function unavailableOutcome({ leaderId }: RequestedReadGroup, why: string): ReadReadiness {
+function unavailableOutcome({ leaderId }: ReadGroupSentToLeader, why: string): ReadReadiness {
   return { kind: "unavailable", why: `server ${leaderId} ${why}` };
 }
 
 /** Throws RaftKvError "notLeader", "overloaded" or "unavailable" unless the state machine is ready. */
-export function requireReady(readiness: ReadReadiness): void {
+export function requireReadyToRead(readiness: ReadReadiness): void {
   switch (readiness.kind) {
     case "ready":
       return;

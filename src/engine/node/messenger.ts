@@ -1,6 +1,6 @@
 /** Exchanges Raft requests and replies between the local Raft core and the other servers. */
-import type { Batch } from "../raft/batch.ts";
-import { type Configuration, memberOf } from "../raft/configuration.ts";
+import type { ReadyBatch } from "../raft/batch.ts";
+import { type Configuration, findMemberById } from "../raft/configuration.ts";
 import { entriesByteLength, type MemberId } from "../raft/entry.ts";
 import type { Reply, Request, InstallSnapshot } from "../raft/message.ts";
 import type { Raft } from "../raft/raft.ts";
@@ -9,31 +9,31 @@ import type { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import type { ClusterWallClock } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
-import { PendingRpcs } from "./pending-rpcs.ts";
+import { PendingIncomingRpcs } from "./pending-rpcs.ts";
 import { AppendPacer } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
 import { TransferRateLimiter } from "./snapshots/transfer-rate.ts";
-import { EntryFetcher } from "./entry-fetcher.ts";
+import { DiskEntryFetcher } from "./entry-fetcher.ts";
 import type { DiskAdmission } from "./maintenance/disk-admission.ts";
-import { RetiredFilesError } from "../storage/rebuild/damage.ts";
+import { EarlierIncarnationError } from "../storage/rebuild/damage.ts";
 
 /**
  * Gives the Raft core an input by calling `feed`, and requests a turn. Does nothing if the node has halted.
  * `endsHeartbeat` is true if the input only reports the outcome of a heartbeat; an idle leader then skips the turn.
  */
-type RaftInputRunner = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
+type PassInputToRaft = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
 export class Messenger {
   /** Returns whether clients of this server are waiting for watch events. */
-  hasWatchers: () => boolean = () => false;
+  hasWatchingClients: () => boolean = () => false;
   readonly #node: NodeContext;
-  readonly #stepRaft: RaftInputRunner;
+  readonly #stepRaft: PassInputToRaft;
   readonly #leaderFitnessCheck: LeaderFitnessCheck;
   readonly #diskAdmission: DiskAdmission;
   readonly #wallClock: ClusterWallClock;
-  readonly #rpcs: PendingRpcs;
+  readonly #rpcs: PendingIncomingRpcs;
   readonly #snapshotSender: SnapshotSender;
-  readonly #fetcher: EntryFetcher;
+  readonly #fetcher: DiskEntryFetcher;
   /** Paces the AppendEntries requests to each peer. */
   #appendPacers = new Map<MemberId, AppendPacer>();
   /** The configuration that the transport uses. */
@@ -44,25 +44,25 @@ export class Messenger {
     fitness: LeaderFitnessCheck,
     admission: DiskAdmission,
     time: ClusterWallClock,
-    input: RaftInputRunner,
+    input: PassInputToRaft,
   ) {
     this.#wallClock = time;
     this.#diskAdmission = admission;
     this.#leaderFitnessCheck = fitness;
     this.#node = node;
     this.#stepRaft = input;
-    this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
+    this.#rpcs = new PendingIncomingRpcs(node.limits.maxPendingRpcs);
     const rate = new TransferRateLimiter(node);
     const onUnreadable = (): void => fitness.recordFailedRead();
     this.#snapshotSender = new SnapshotSender(node, rate, onUnreadable);
-    this.#fetcher = new EntryFetcher(node, rate, onUnreadable);
+    this.#fetcher = new DiskEntryFetcher(node, rate, onUnreadable);
   }
 
   /**
    * Passes another server's request to the Raft core, and resolves to the reply. Rejects with RaftKvError "overloaded"
-   * or with RetiredFilesError.
+   * or with EarlierIncarnationError.
    */
-  handle(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
+  handlePeerRequest(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
     const retired = "toIncarnation" in request ? this.#failIfStaleIncarnation(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
     if (request.kind !== "appendEntries") this.#node.wake();
@@ -74,13 +74,13 @@ export class Messenger {
   /** Passes a request to the core, bypassing the limit on pending requests, and resolves to its reply. */
   submitToRaft(request: Request): Promise<Reply> {
     this.#node.wake();
-    return this.#rpcs.submit((rpc) => this.#stepRaft((raft) => raft.handleRequest(rpc, request)));
+    return this.#rpcs.submitToRaft((rpc) => this.#stepRaft((raft) => raft.handleRequest(rpc, request)));
   }
 
   /** Passes the latest members to the transport. Returns false if a newer incarnation has replaced this member. */
-  updatePeers({ id, configuration }: RaftStatus): boolean {
+  updatePeersOrFailIfReplaced({ id, configuration }: RaftStatus): boolean {
     if (configuration !== this.#configuration) {
-      if (this.#failIfStaleIncarnation(memberOf(configuration, id)?.incarnation) !== null) return false;
+      if (this.#failIfStaleIncarnation(findMemberById(configuration, id)?.incarnation) !== null) return false;
       this.#configuration = configuration;
       const { transport, clock, requestTurn, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
@@ -100,22 +100,22 @@ export class Messenger {
    * Stops the node and returns the error if `incarnation` is newer than the node's own. The node's files have then been
    * replaced, so it must not vote or acknowledge entries. Otherwise returns null.
    */
-  #failIfStaleIncarnation(incarnation: number = 0): RetiredFilesError | null {
+  #failIfStaleIncarnation(incarnation: number = 0): EarlierIncarnationError | null {
     if (incarnation <= this.#node.incarnation) return null;
-    const error = new RetiredFilesError(this.#node.raftOptions.id);
+    const error = new EarlierIncarnationError(this.#node.raftOptions.id);
     this.#node.fail(error);
     return error;
   }
 
   #withIncarnation(to: MemberId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
-    const toIncarnation = memberOf(this.#configuration ?? [], to)?.incarnation;
+    const toIncarnation = findMemberById(this.#configuration ?? [], to)?.incarnation;
     return toIncarnation === undefined || request.kind === "timeoutNow"
       ? request
       : { ...request, toIncarnation };
   }
 
   /** Takes the next batch of work from the Raft core. Tells the core which followers can be sent more entries now. */
-  takeBatch(): Batch {
+  takeBatch(): ReadyBatch {
     const due: MemberId[] = [];
     const wide: MemberId[] = [];
     for (const [id, pipeline] of this.#appendPacers) {
@@ -132,11 +132,11 @@ export class Messenger {
   readonly #isThrottled = (follower: MemberId): boolean =>
     this.#appendPacers.get(follower)?.isThrottled() === true;
 
-  send({ requests, replies, diskWrites, logFetches }: Batch): void {
+  send({ requests, replies, diskWrites, logFetches }: ReadyBatch): void {
     for (const { to, request } of requests) {
       const ended =
         request.kind === "appendEntries"
-          ? this.#appendPacers.get(to)?.recordSend(entriesByteLength(request.entries))
+          ? this.#appendPacers.get(to)?.startTrackingMessage(entriesByteLength(request.entries))
           : undefined;
       const settle = (reply: PeerReply | Reply | null): void => {
         ended?.(reply !== null);
@@ -147,7 +147,7 @@ export class Messenger {
     }
     // Flush to followers before the local write, because replication takes longer than the local fsync.
     if (diskWrites !== null && requests.length > 0) this.#node.transport.flush?.();
-    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withHealthReport(reply));
+    for (const { rpcId, reply } of replies) this.#rpcs.answer(rpcId, this.#withHealthReport(reply));
     for (const wanted of logFetches) this.#fetcher.startFetch(wanted);
   }
 
@@ -171,7 +171,7 @@ export class Messenger {
       diskFull,
       cannotCallLeader: followerHealth.cannotCallLeaderOf(term) || undefined,
       isWritingSlowly: followerHealth.isWritingSlowly || undefined,
-      isWatched: this.hasWatchers() || undefined,
+      isWatched: this.hasWatchingClients() || undefined,
       electionTimeoutMs: this.#node.raftOptions.electionTimeoutMs,
       roomBytes: isLowOnSpace ? availableBytes : undefined,
       timeOfDayMs: this.#wallClock.localWallClockMs,

@@ -2,7 +2,7 @@ import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
 import type { Repair } from "./repair/repairs.ts";
 
-export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive" | "diskBlocksFollower";
+export type ResignationReason = "followersCannotCall" | "entriesDoNotArrive" | "diskBlocksFollower";
 
 /** Something that happened in the core or its driver. For logs and traces, never for decisions. */
 export type NodeEvent =
@@ -28,7 +28,7 @@ export type NodeEvent =
   /** Watches, range reads or backups were cancelled, because they had pinned compacted revisions. `readers` is their number. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** This leader steps down because it cannot serve requests, and the other members can form a majority without it. */
-  | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
+  | { readonly kind: "givingWay"; readonly term: Term; readonly why: ResignationReason }
   /** A file other than a segment has failed an integrity check. It will be rewritten from the state in memory. */
   | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)

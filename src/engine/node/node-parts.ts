@@ -1,4 +1,4 @@
-import type { Command, RoutedCall } from "../kv/commands/command.ts";
+import type { Command, RetryIds } from "../kv/commands/command.ts";
 import type { ApplyResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
@@ -52,7 +52,7 @@ export interface SnapshotOptions {
   readonly keepsWhenQuiet?: boolean;
   /** The combined rate limit for sending snapshots and compacted log entries to followers. */
   readonly transferBytesPerSecond: number;
-  /** The size of a snapshot chunk, at most MAX_CHUNK_BYTES. */
+  /** The size of a snapshot chunk, at most MAX_LEGACY_OR_BACKUP_CHUNK_BYTES. */
   readonly chunkBytes: number;
   /** The chunk size for checkpoints, if `transferBytesPerSecond` allows it. At most MAX_CHECKPOINT_CHUNK_BYTES. */
   readonly checkpointChunkBytes?: number;
@@ -63,11 +63,11 @@ export interface FileRetentionOptions {
   /** The disk space that held files may use. A large store gets a larger budget, in proportion to its size. */
   readonly budgetBytes: number;
   /** How long replaced files are kept so that an external tool can finish copying a small store. 0 disables this. */
-  readonly keepForCopyToolsMs: number;
+  readonly keepForExternalDirCopyMs: number;
 }
 
 /** Times the work of a node, for metrics only. */
-export interface NodeMeter {
+export interface NodeMetricsRecorder {
   recordApplyStart(): void;
   /** Called when the command announced by `recordApplyStart` is done, possibly in a later turn. */
   recordApplyEnd(command: Command, result: ApplyResult): void;
@@ -94,7 +94,7 @@ export interface NodeDependencies {
   readonly holds?: FileRetentionOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
   readonly corruptCheckMs?: number;
-  /** Lets a simulated node act as another release. Defaults to MAX_SUPPORTED_VERSION. */
+  /** Lets a simulated node act as another release. Defaults to MAX_SUPPORTED_CLUSTER_VERSION. */
   readonly supportedVersion?: () => number;
   readonly clock: Clock;
   /** Returns the wall-clock time in ms, used only to stamp revisions. Without it, revisions get no timestamps. */
@@ -110,7 +110,7 @@ export interface NodeDependencies {
   /** The state that was recovered from disk when the storage was opened. */
   readonly recovered: RecoveredStorage;
   readonly onEvent: (event: NodeEvent) => void;
-  readonly meter?: NodeMeter;
+  readonly meter?: NodeMetricsRecorder;
   /** Called when the state machine has changed. */
   readonly onApplied?: () => void;
   /** Called after a disk failure or an internal error. The process must exit, because the state on disk is unknown. */
@@ -121,7 +121,7 @@ export interface NodeDependencies {
 export interface NodeObserver {
   /** Called before each turn. Commands proposed here are included in that turn's batch. */
   beforeTurn?(): void;
-  applied?(ids: RoutedCall, result: ApplyResult): void;
+  applied?(ids: RetryIds, result: ApplyResult): void;
   /** Called when an entry has changed users, roles or cluster metadata, or has compacted the store. */
   changed?(
     entry: Entry,

@@ -27,7 +27,7 @@ import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import { LeaderCrashDetector } from "./checks/leader-watch.ts";
 import { PeerReconnectDetector } from "./checks/peer-reconnect-watch.ts";
 import { HousekeepingSchedule } from "./housekeeping-schedule.ts";
-import type { Batch } from "../raft/batch.ts";
+import type { ReadyBatch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
 import { LinearizableReads, type LeadershipConfirmation, type ReadReadiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
@@ -38,27 +38,31 @@ import type {
   ConfigurationChangeOutcome,
   ProposalRefusal,
   CommandOutcome,
-  AcceptedProposalOutcome,
+  OutcomeOfAppendedProposal,
 } from "./pending-proposals.ts";
-import { TIMEOUTS_PER_TRANSFER, PendingLeaderTransfers, type TransferOutcome } from "./pending-transfers.ts";
+import {
+  ELECTION_TIMEOUTS_PER_TRANSFER,
+  PendingLeaderTransfers,
+  type LeaderTransferOutcome,
+} from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
 import { createRaftFromStorage, StartupReadBarrier } from "./startup-read-barrier.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
 import { ClusterWallClock } from "./checks/time-of-day.ts";
-import { VersionCheck } from "./checks/version-check.ts";
+import { ClusterVersionMonitor } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
 import { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { encodeProposal } from "../kv/commands/proposal.ts";
-import { Maintenance } from "./maintenance/maintenance.ts";
+import { MaintenanceTasks } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 
 /** How long a stopping leader waits for its leadership transfer to finish. */
-const SHUTDOWN_TRANSFER_TIMEOUT_MS = 500;
+const SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS = 500;
 
 export class Node {
-  readonly maintenance: Maintenance;
+  readonly maintenance: MaintenanceTasks;
   readonly health: NodeHealth;
   readonly logFeed: LogFeed;
   readonly divergenceGuard: LogDivergenceGuard;
@@ -79,7 +83,7 @@ export class Node {
   readonly #applier: Applier;
   readonly hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
-  readonly #versionCheck: VersionCheck;
+  readonly #clusterVersionMonitor: ClusterVersionMonitor;
   readonly #observers: NodeObserver[] = [];
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
@@ -118,7 +122,10 @@ export class Node {
       this.wake();
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
-    this.#crashDetector = new LeaderCrashDetector({ ...this.#context, catchUp: () => this.#catchUpTicks() });
+    this.#crashDetector = new LeaderCrashDetector({
+      ...this.#context,
+      runSkippedTicks: () => this.#runSkippedTicks(),
+    });
     const returnWatch = new PeerReconnectDetector(this.#context);
     this.#ticker = new Ticker(
       clock,
@@ -148,12 +155,12 @@ export class Node {
       (error) => this.#fail(error),
     );
     this.logFeed = new LogFeed(this.#context);
-    this.maintenance = new Maintenance(this.#context, this.#messenger, this.logFeed, this.#reads);
+    this.maintenance = new MaintenanceTasks(this.#context, this.#messenger, this.logFeed, this.#reads);
     this.health = new NodeHealth(this.#context, this.#proposer);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
-    this.#versionCheck = new VersionCheck(this.#context, execute);
+    this.#clusterVersionMonitor = new ClusterVersionMonitor(this.#context, execute);
     diskSpace.watchFullness((isFull, why) => this.#onDiskFullChanged(isFull, why));
   }
 
@@ -169,7 +176,7 @@ export class Node {
   }
 
   start(): void {
-    if (!this.#messenger.updatePeers(this.#raft.status())) return;
+    if (!this.#messenger.updatePeersOrFailIfReplaced(this.#raft.status())) return;
     this.#ticker.start();
     this.maintenance.start();
     this.#corruptionCheck.start();
@@ -180,7 +187,7 @@ export class Node {
    * the disk writes that are not blocked by a full disk, and calls `Storage.close(keepsValues)`. Proposals that have
    * not been applied get the outcome "unknown".
    */
-  stop(keepsValues = false, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
+  stop(keepsValues = false, drain?: (transfer: LeaderTransferOutcome) => Promise<void>): Promise<void> {
     this.#stopPromise ??= this.#stop(keepsValues, drain);
     return this.#stopPromise;
   }
@@ -243,7 +250,7 @@ export class Node {
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: AcceptedProposalOutcome) => void,
+    settle: (outcome: OutcomeOfAppendedProposal) => void,
   ): ProposeResult | ProposalRefusal {
     if (this.#state !== "running") return { kind: "stopping" };
     return this.#proposer.propose(command, changesRights, settle);
@@ -264,13 +271,13 @@ export class Node {
     this.wake();
   }
 
-  markAwaitedByFollower(follower: MemberId, index: LogIndex): void {
-    if (this.#raft.markAwaitedByFollower(follower, index)) this.requestTurn();
+  markEntryAwaitedByFollower(follower: MemberId, index: LogIndex): void {
+    if (this.#raft.markEntryAwaitedByFollower(follower, index)) this.requestTurn();
   }
 
-  observe(observer: NodeObserver): void {
+  addObserver(observer: NodeObserver): void {
     this.#observers.push(observer);
-    if (observer.isWatched !== undefined) this.#messenger.hasWatchers = observer.isWatched;
+    if (observer.isWatched !== undefined) this.#messenger.hasWatchingClients = observer.isWatched;
   }
 
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
@@ -280,11 +287,11 @@ export class Node {
   }
 
   /** Transfers leadership to `to`, or to the best successor if null. Resolves when the new leader is known. */
-  transferLeadership(to: MemberId | null): Promise<TransferOutcome> {
+  transferLeadership(to: MemberId | null): Promise<LeaderTransferOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
     const { tickMs, raftOptions } = this.#context;
     const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
-    const outcome = this.#leaderTransfers.begin(to, TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
+    const outcome = this.#leaderTransfers.begin(to, ELECTION_TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
     this.wake();
     return outcome;
   }
@@ -294,7 +301,7 @@ export class Node {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
     if (!this.#housekeepingSchedule.isIdle && !this.#ticker.isSleeping) return this.#dispatch(request);
-    this.#ticker.catchUp();
+    this.#ticker.runSkippedTicks();
     const reply = this.#dispatch(request);
     this.#ticker.reschedule();
     return reply;
@@ -305,10 +312,12 @@ export class Node {
     if (refusal !== null) return refusal;
     if (request.kind === "snapshotChunk") return this.maintenance.snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handleReadIndex(request);
-    if (request.kind === "versions") return Promise.resolve(this.#versionCheck.buildVersionsReply());
-    if (request.kind === "fetchValues") return Promise.resolve(this.maintenance.valueRepair.handle(request));
+    if (request.kind === "versions")
+      return Promise.resolve(this.#clusterVersionMonitor.buildClusterVersionReply());
+    if (request.kind === "fetchValues")
+      return Promise.resolve(this.maintenance.valueRepair.handleFetchValuesRequest(request));
     if (request.kind === "hashState") return Promise.resolve(this.hasher.handleHashRequest(request));
-    return this.#messenger.handle(request);
+    return this.#messenger.handlePeerRequest(request);
   }
 
   #stepRaft(feed: (raft: Raft) => void, endsHeartbeat: boolean = false): void {
@@ -331,8 +340,8 @@ export class Node {
     return this.#raft.skippableTicks + (leads ? 1 : -lateTicks);
   }
 
-  #catchUpTicks(): void {
-    this.#ticker.catchUp();
+  #runSkippedTicks(): void {
+    this.#ticker.runSkippedTicks();
     this.wake();
   }
 
@@ -364,7 +373,7 @@ export class Node {
     this.#reads.requestReadIndex();
     const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();
-    if (!this.#messenger.updatePeers(status)) return;
+    if (!this.#messenger.updatePeersOrFailIfReplaced(status)) return;
     this.#messenger.send(batch);
     if (batch.diskWrites !== null) this.#persister.add(batch.diskWrites);
     if (batch.snapshotToInstall !== null) this.#installSnapshot(batch.snapshotToInstall);
@@ -372,7 +381,7 @@ export class Node {
     const mustPause = this.maintenance.storeMaintenance.mustPauseApplying;
     const hasApplied = this.#applier.apply(
       batch.committed,
-      hasOutput && !this.#proposer.mustFailPending,
+      hasOutput && !this.#proposer.mustFailPendingProposals,
       mustPause,
     );
     if (this.#state === "failed") return;
@@ -380,37 +389,41 @@ export class Node {
     if (this.hasher.differsFromMajority())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     const hasChanged =
-      hasApplied || batch.snapshotToInstall !== null || batch.events.length + batch.readOutcomes.length > 0;
+      hasApplied ||
+      batch.snapshotToInstall !== null ||
+      batch.events.length + batch.readIndexOutcomes.length > 0;
     if (hasChanged || batch.diskWrites !== null) this.#housekeepingSchedule.recordActivity();
     if (hasChanged || isHousekeepingDue) this.#runHousekeeping(batch, status, hasApplied);
     if (
-      this.#raft.hasMoreCommitted ||
-      (this.#applier.hasQueuedEntries && !mustPause && this.#context.machine.blockingDamagedValue === null)
+      this.#raft.hasCommittedEntriesToDeliver ||
+      (this.#applier.hasQueuedEntries &&
+        !mustPause &&
+        this.#context.machine.damagedValueBlockingApply === null)
     )
       this.wake();
   }
 
-  #runHousekeeping(batch: Batch, status: RaftStatus, hasApplied: boolean): void {
+  #runHousekeeping(batch: ReadyBatch, status: RaftStatus, hasApplied: boolean): void {
     this.#housekeepingSchedule.recordRun();
     if (batch.snapshotToInstall !== null || hasApplied) this.#context.onApplied?.();
     if (hasApplied) this.logFeed.publishAppliedEntries();
     for (const event of batch.events) this.#context.onEvent(event);
-    if (this.#proposer.mustFailPending)
+    if (this.#proposer.mustFailPendingProposals)
       this.#proposer.failPending("leadership was lost before it was committed");
-    this.#reads.settleReads(batch.readOutcomes, status);
+    this.#reads.settleReads(batch.readIndexOutcomes, status);
     this.#readBarrier.runHousekeeping(status);
-    this.#leaderTransfers.settleFinished(status);
+    this.#leaderTransfers.resolveFinishedTransfers(status);
     this.maintenance.afterTurn(status);
-    this.#versionCheck.pollIfDue(status);
+    this.#clusterVersionMonitor.pollIfDue(status);
     for (const observer of this.#observers) observer.afterTurn?.();
   }
 
   #installSnapshot(position: LogPosition): void {
-    const state = this.maintenance.snapshotReceiver.takeInstalledState(position);
+    const state = this.maintenance.snapshotReceiver.takeReceivedState(position);
     this.maintenance.snapshotTaker.abandonSnapshot();
     this.hasher.cancel();
     this.#applier.dropQueuedEntries();
-    this.maintenance.storeMaintenance.retireCurrentStore();
+    this.maintenance.storeMaintenance.releaseStoreAfterLastReader();
     this.#context.machine.restore(state);
     this.logFeed.onSnapshotInstalled();
     this.maintenance.valueRepair.attachToStore();
@@ -429,7 +442,10 @@ export class Node {
       this.#proposer.settleApplied(index, term, result);
       if (result.kind === "applied") notifyIfAdminCommand(this.#observers, entry, command);
       if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
-      if (command.kind === "clusterInfo" && this.#versionCheck.stopIfUnsupported(this.clusterVersion))
+      if (
+        command.kind === "clusterInfo" &&
+        this.#clusterVersionMonitor.stopIfUnsupported(this.clusterVersion)
+      )
         return false;
     }
     this.maintenance.snapshotTaker.recordApplied(payload.kind === "command" ? payload.command.length : 0);
@@ -481,20 +497,24 @@ export class Node {
     this.#proposer.failPending(why);
     this.#reads.stop();
     this.#leaderTransfers.cancel();
-    this.#readBarrier.halt();
+    this.#readBarrier.handleNodeHalted();
     for (const observer of this.#observers) observer.halted?.();
   }
 
-  async #stop(keepsValues: boolean, drain?: (transfer: TransferOutcome) => Promise<void>): Promise<void> {
+  async #stop(
+    keepsValues: boolean,
+    drain?: (transfer: LeaderTransferOutcome) => Promise<void>,
+  ): Promise<void> {
     if (this.#state === "running") {
-      const transferred = this.#leaderTransfers.begin(null, SHUTDOWN_TRANSFER_TIMEOUT_MS);
+      const transferred = this.#leaderTransfers.begin(null, SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS);
       this.wake();
       await (drain === undefined ? transferred : transferred.then(drain));
     }
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.waitUntilIdle(), this.maintenance.stop(), this.#messenger.stop()]);
-    if (this.#state === "stopping") await this.#readBarrier.saveOnShutdown().catch(this.#context.fail);
+    if (this.#state === "stopping")
+      await this.#readBarrier.saveCommitIndexOnShutdown().catch(this.#context.fail);
     await this.#context.storage.close(keepsValues);
   }
 }

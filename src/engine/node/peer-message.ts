@@ -19,7 +19,7 @@ import type { ReadRequester } from "../raft/reads.ts";
 import type { SnapshotInfo } from "../storage/snapshot/snapshot-stream.ts";
 
 /** The chunk limit for format 4 snapshots and backups. Release 0.1 rejects larger chunks. */
-export const MAX_CHUNK_BYTES = 256 * 1024;
+export const MAX_LEGACY_OR_BACKUP_CHUNK_BYTES = 256 * 1024;
 
 /** Checkpoint chunks are large because only one is in flight, and the transfer must outpace new writes. */
 export const MAX_CHECKPOINT_CHUNK_BYTES = 2 * 1024 * 1024;
@@ -52,7 +52,7 @@ export interface SnapshotChunkReply {
 }
 
 /** Asks the leader for a read index (dissertation §6.4, last paragraphs). */
-export interface ReadIndex {
+export interface ReadIndexRequest {
   readonly kind: "readIndex";
   /**
    * The id and term of the requesting follower. They let the leader count this follower towards the quorum that
@@ -78,7 +78,7 @@ export interface ReadIndexReply {
 }
 
 /** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). From cluster version 2 on. */
-export interface HashState {
+export interface HashStateRequest {
   readonly kind: "hashState";
   readonly index: LogIndex;
   /** The sequence number of the leader's corruption check. A new number makes the member hash again, even at the same index. */
@@ -94,7 +94,7 @@ export interface HashStateReply {
 }
 
 /** Asks any member for copies of damaged values (repair/value-repair.ts). Earlier releases do not answer. */
-export interface FetchValues {
+export interface FetchValuesRequest {
   readonly kind: "fetchValues";
   readonly values: readonly ValueIdentity[];
 }
@@ -111,11 +111,11 @@ export interface FetchValuesReply {
 }
 
 /** Asks a member for its cluster version and supported version. It is sent as the Status RPC, which every release answers. */
-interface VersionsRequest {
+interface ClusterVersionRequest {
   readonly kind: "versions";
 }
 
-export interface VersionsReply {
+export interface ClusterVersionReply {
   readonly kind: "versionsReply";
   /** The cluster version at `appliedIndex`. */
   readonly cluster: number;
@@ -129,10 +129,10 @@ export type PeerRequest =
   | AppendEntries
   | SnapshotChunk
   | TimeoutNow
-  | ReadIndex
-  | HashState
-  | FetchValues
-  | VersionsRequest;
+  | ReadIndexRequest
+  | HashStateRequest
+  | FetchValuesRequest
+  | ClusterVersionRequest;
 export type PeerReply =
   | RequestVoteReply
   | AppendEntriesReply
@@ -141,7 +141,7 @@ export type PeerReply =
   | ReadIndexReply
   | HashStateReply
   | FetchValuesReply
-  | VersionsReply;
+  | ClusterVersionReply;
 
 export function asCoreReply(reply: PeerReply | Reply): Reply {
   assert(

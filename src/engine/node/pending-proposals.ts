@@ -1,14 +1,14 @@
 import { assert } from "../../base/assert.ts";
 import type { ApplyResult } from "../kv/state-machine.ts";
-import type { ChangeRefusal } from "../raft/configuration.ts";
+import type { MembershipChangeRefusal } from "../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { ProposeResult } from "../raft/raft.ts";
 import type { UnsupportedCommand } from "../kv/commands/proposal.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
-export type CommandOutcome = AcceptedProposalOutcome | ProposalRefusal | UnsupportedCommand;
+export type CommandOutcome = OutcomeOfAppendedProposal | ProposalRefusal | UnsupportedCommand;
 
-export type AcceptedProposalOutcome =
+export type OutcomeOfAppendedProposal =
   /** The write is committed and applied on this server, possibly by an earlier attempt of the same request. */
   { readonly kind: "done"; readonly result: ApplyResult } | UnknownOutcome;
 
@@ -21,7 +21,7 @@ export type ProposalRefusal =
 export type ConfigurationChangeOutcome =
   /** The change is committed. */
   | { readonly kind: "done" }
-  | { readonly kind: "refused"; readonly why: ChangeRefusal }
+  | { readonly kind: "refused"; readonly why: MembershipChangeRefusal }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "diskFull" }
   | { readonly kind: "stopping" }
@@ -36,7 +36,7 @@ interface UnknownOutcome {
 interface PendingProposal<R> {
   readonly index: LogIndex;
   readonly term: Term;
-  readonly bytes: number;
+  readonly commandBytes: number;
   readonly settle: (outcome: { readonly kind: "done"; readonly result: R } | UnknownOutcome) => void;
 }
 
@@ -46,23 +46,23 @@ export class PendingProposals<R> {
   readonly #pending: PendingProposal<R>[] = [];
   readonly #maxCount: number;
   readonly #maxBytes: number;
-  #bytes = 0;
+  #totalCommandBytes = 0;
   #unknownOutcomeCount = 0;
   /**
    * For each recent tick, oldest first, the log index of the newest proposal that was pending then. This detects
    * timeouts without a timer per proposal.
    */
-  readonly #lastIndexByTick: LogIndex[] = [];
+  readonly #newestProposalIndexAtEachTick: LogIndex[] = [];
   /** How many of the oldest proposals have timed out. They still count against the limits, because their entries use memory. */
-  #overdueCount = 0;
+  #timedOutProposalCount = 0;
 
   constructor(maxCount: number, maxBytes: number) {
     this.#maxCount = maxCount;
     this.#maxBytes = maxBytes;
   }
 
-  get bytes(): number {
-    return this.#bytes;
+  get totalCommandBytes(): number {
+    return this.#totalCommandBytes;
   }
 
   get count(): number {
@@ -74,32 +74,34 @@ export class PendingProposals<R> {
     return this.#unknownOutcomeCount;
   }
 
-  get hasOverdue(): boolean {
-    return this.#overdueCount > 0;
+  get hasTimedOutProposals(): boolean {
+    return this.#timedOutProposalCount > 0;
   }
 
   /** Called at every tick. Answers "unknown" to callers that have waited for `maxTicks`. */
   tick(maxTicks: number): void {
-    this.#lastIndexByTick.push(this.#pending.at(-1)?.index ?? 0);
-    if (this.#lastIndexByTick.length <= maxTicks) return;
-    const overdueIndex = this.#lastIndexByTick.shift() ?? 0;
+    this.#newestProposalIndexAtEachTick.push(this.#pending.at(-1)?.index ?? 0);
+    if (this.#newestProposalIndexAtEachTick.length <= maxTicks) return;
+    const overdueIndex = this.#newestProposalIndexAtEachTick.shift() ?? 0;
     for (;;) {
-      const proposal = this.#pending[this.#overdueCount];
+      const proposal = this.#pending[this.#timedOutProposalCount];
       if (proposal === undefined || proposal.index > overdueIndex) return;
-      this.#overdueCount += 1;
+      this.#timedOutProposalCount += 1;
       this.#unknownOutcomeCount += 1;
       proposal.settle({ kind: "unknown", why: "it was not committed in time" });
     }
   }
 
   hasCapacityFor(bytes: number): boolean {
-    return this.count < this.#maxCount && (this.count === 0 || this.#bytes + bytes <= this.#maxBytes);
+    return (
+      this.count < this.#maxCount && (this.count === 0 || this.#totalCommandBytes + bytes <= this.#maxBytes)
+    );
   }
 
   add(proposal: PendingProposal<R>): void {
     assert(proposal.index > (this.#pending.at(-1)?.index ?? 0), "proposals come in the order of the log");
     this.#pending.push(proposal);
-    this.#bytes += proposal.bytes;
+    this.#totalCommandBytes += proposal.commandBytes;
   }
 
   /** Answers the proposal at an applied index, if there is one. */
@@ -107,9 +109,9 @@ export class PendingProposals<R> {
     const proposal = this.#pending[0];
     if (proposal?.index !== index) return;
     this.#pending.shift();
-    this.#bytes -= proposal.bytes;
-    if (this.#overdueCount > 0) {
-      this.#overdueCount -= 1;
+    this.#totalCommandBytes -= proposal.commandBytes;
+    if (this.#timedOutProposalCount > 0) {
+      this.#timedOutProposalCount -= 1;
       return;
     }
     // A different term means that a new leader has overwritten this proposal's entry with another one.
@@ -123,10 +125,10 @@ export class PendingProposals<R> {
 
   /** Answers "unknown" to all callers. */
   settleAllAsUnknown(why: string): void {
-    const all = this.#pending.splice(0).slice(this.#overdueCount);
-    this.#overdueCount = 0;
-    this.#lastIndexByTick.length = 0;
-    this.#bytes = 0;
+    const all = this.#pending.splice(0).slice(this.#timedOutProposalCount);
+    this.#timedOutProposalCount = 0;
+    this.#newestProposalIndexAtEachTick.length = 0;
+    this.#totalCommandBytes = 0;
     this.#unknownOutcomeCount += all.length;
     for (const proposal of all) proposal.settle({ kind: "unknown", why });
   }

@@ -5,12 +5,12 @@ import type { Reply } from "../raft/message.ts";
 import type { PeerReply } from "./peer-message.ts";
 
 interface PendingRpc {
-  readonly rpc: RpcId;
+  readonly rpcId: RpcId;
   readonly resolve: (reply: Reply) => void;
 }
 
 /** Requests for which the core has no reply yet. Most of them wait for an fsync. */
-export class PendingRpcs {
+export class PendingIncomingRpcs {
   readonly #pending: PendingRpc[] = [];
   readonly #maxCount: number;
   #nextRpcId: RpcId = 1;
@@ -20,26 +20,26 @@ export class PendingRpcs {
   }
 
   /** Allocates a request id and calls `feed`, which passes the request to the Raft core. Resolves to the core's reply. */
-  submit(feed: (rpc: RpcId) => void): Promise<Reply> {
+  submitToRaft(feed: (rpc: RpcId) => void): Promise<Reply> {
     return new Promise((resolve) => {
       const rpc = this.#nextRpcId;
       this.#nextRpcId += 1;
-      this.#pending.push({ rpc, resolve });
+      this.#pending.push({ rpcId: rpc, resolve });
       feed(rpc);
     });
   }
 
   /**
-   * Passes a request to the core like `submit`, but rejects with RaftKvError "overloaded" when too many are pending. It
+   * Passes a request to the core like `submitToRaft`, but rejects with RaftKvError "overloaded" when too many are pending. It
    * must not be used for InstallSnapshot.
    */
   submitUnlessOverloaded(feed: (rpc: RpcId) => void): Promise<Reply & PeerReply> {
-    if (this.#pending.length < this.#maxCount) return this.submit(feed) as Promise<Reply & PeerReply>;
+    if (this.#pending.length < this.#maxCount) return this.submitToRaft(feed) as Promise<Reply & PeerReply>;
     return Promise.reject(new RaftKvError("overloaded", "too many requests wait for this server's disk"));
   }
 
   answer(rpc: RpcId, reply: Reply): void {
-    const pending = this.#pending.find((each) => each.rpc === rpc);
+    const pending = this.#pending.find((each) => each.rpcId === rpc);
     if (pending === undefined) return;
     remove(this.#pending, pending);
     pending.resolve(reply);

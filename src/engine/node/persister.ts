@@ -1,8 +1,8 @@
-import type { Batch, LogWrite } from "../raft/batch.ts";
+import type { ReadyBatch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { Storage } from "../storage/storage.ts";
 
-type WriteGroup = NonNullable<Batch["diskWrites"]>;
+type WriteGroup = NonNullable<ReadyBatch["diskWrites"]>;
 
 /**
  * Writes the Raft core's batches of entries and hard state to storage, in order and one call at a time. Batches that
@@ -12,7 +12,7 @@ export class Persister {
   readonly #storage: Storage;
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
-  #queuedGroups: WriteGroup[] = [];
+  #queuedWriteGroups: WriteGroup[] = [];
   /** Resolves when the current storage write has finished. Null while no write is in progress. */
   #writeInFlight: Promise<void> | null = null;
   #hasFailed = false;
@@ -38,7 +38,7 @@ export class Persister {
   add(group: WriteGroup): void {
     if (this.#hasFailed) return;
     if (this.#writeInFlight === null) this.#write(group);
-    else this.#queuedGroups.push(group);
+    else this.#queuedWriteGroups.push(group);
   }
 
   /** Resolves when everything added so far is durable, or has failed. */
@@ -54,10 +54,10 @@ export class Persister {
 
   #onWriteDurable(sequence: number): void {
     this.#onPersisted(sequence);
-    const groups = this.#queuedGroups;
+    const groups = this.#queuedWriteGroups;
     this.#writeInFlight = null;
     if (groups.length === 0) return;
-    this.#queuedGroups = [];
+    this.#queuedWriteGroups = [];
     this.#write(merge(groups));
   }
 

@@ -14,13 +14,13 @@
  * The pipeline also limits the message size. A write is acknowledged only after its whole batch has arrived, so large
  * batches are used only on a link that has recently shown high bandwidth.
  */
-import { HIGH_BANDWIDTH_BATCH_FACTOR } from "../raft/options.ts";
+import { FAST_LINK_BATCH_SIZE_MULTIPLIER } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
 
 /** A peer counts as near if a round trip takes at most this long. Messages to near peers are batched instead of pipelined. */
 const LOW_LATENCY_RTT_MS = 5;
 /** How long a peer counts as near (low latency) after one quick reply. */
-const LOW_LATENCY_TTL_MS = 500;
+const ASSUME_LOW_LATENCY_FOR_MS = 500;
 
 /**
  * The minimum interval between appends to a low-latency follower that is not needed for the quorum. If a needed
@@ -44,15 +44,15 @@ export class AppendPacer {
   readonly #lowLatencyThresholdMs: number;
   #messagesInFlight = 0;
   #bytesInFlight = 0;
-  #lowLatencyUntilMs = -Infinity;
+  #assumeLowLatencyUntilMs = -Infinity;
   #sendIntervalMs = MIN_SEND_INTERVAL_MS;
   #lastSentAtMs = -Infinity;
   #throttledUntilMs = -Infinity;
   #isWakeScheduled = false;
   readonly #highBandwidthThresholdBytes: number;
-  /** The bytes acknowledged since `#windowStartMs`. */
+  /** The bytes acknowledged since `#bandwidthWindowStartMs`. */
   #ackedBytesInWindow = 0;
-  #windowStartMs = -Infinity;
+  #bandwidthWindowStartMs = -Infinity;
   #highBandwidthUntilMs = -Infinity;
 
   /**
@@ -65,14 +65,14 @@ export class AppendPacer {
     roundTrips = 1,
     batchBytes = Infinity,
   ) {
-    this.#highBandwidthThresholdBytes = HIGH_BANDWIDTH_BATCH_FACTOR * batchBytes;
+    this.#highBandwidthThresholdBytes = FAST_LINK_BATCH_SIZE_MULTIPLIER * batchBytes;
     this.#clock = clock;
     this.#wake = wake;
     this.#lowLatencyThresholdMs = roundTrips * LOW_LATENCY_RTT_MS;
   }
 
   /** Records that a message was sent. Call the returned function once, when the reply arrives or the message is lost. */
-  recordSend(bytes = 0): (isAnswered: boolean) => void {
+  startTrackingMessage(bytes = 0): (isAnswered: boolean) => void {
     const sentAtMs = this.#clock.nowMs();
     this.#lastSentAtMs = sentAtMs;
     if (bytes > 0) this.#throttledUntilMs = sentAtMs + THROTTLED_APPEND_INTERVAL_MS;
@@ -85,7 +85,7 @@ export class AppendPacer {
       const nowMs = this.#clock.nowMs();
       this.#measureBandwidth(bytes, sentAtMs, nowMs);
       if (nowMs - sentAtMs <= this.#lowLatencyThresholdMs)
-        this.#lowLatencyUntilMs = nowMs + LOW_LATENCY_TTL_MS;
+        this.#assumeLowLatencyUntilMs = nowMs + ASSUME_LOW_LATENCY_FOR_MS;
       this.#sendIntervalMs = Math.max(
         MIN_SEND_INTERVAL_MS,
         Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP),
@@ -93,7 +93,7 @@ export class AppendPacer {
     };
   }
 
-  /** Whether the link has recently been fast enough for messages of HIGH_BANDWIDTH_BATCH_FACTOR times the normal size. */
+  /** Whether the link has recently been fast enough for messages of FAST_LINK_BATCH_SIZE_MULTIPLIER times the normal size. */
   get hasHighBandwidth(): boolean {
     return this.#clock.nowMs() < this.#highBandwidthUntilMs;
   }
@@ -101,8 +101,8 @@ export class AppendPacer {
   #measureBandwidth(bytes: number, sentAtMs: number, nowMs: number): void {
     // A message that took longer than the measuring window is no evidence of high bandwidth.
     if (nowMs - sentAtMs > BANDWIDTH_WINDOW_MS) return;
-    if (nowMs - this.#windowStartMs > BANDWIDTH_WINDOW_MS)
-      [this.#ackedBytesInWindow, this.#windowStartMs] = [0, nowMs];
+    if (nowMs - this.#bandwidthWindowStartMs > BANDWIDTH_WINDOW_MS)
+      [this.#ackedBytesInWindow, this.#bandwidthWindowStartMs] = [0, nowMs];
     this.#ackedBytesInWindow += bytes;
     if (this.#ackedBytesInWindow >= this.#highBandwidthThresholdBytes)
       this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
@@ -117,8 +117,8 @@ export class AppendPacer {
     if (this.#messagesInFlight >= MAX_PIPELINED_MESSAGES || this.#bytesInFlight >= MAX_PIPELINED_BYTES)
       return false;
     const nowMs = this.#clock.nowMs();
-    if (nowMs < this.#lowLatencyUntilMs) return false;
-    return !this.#scheduleWakeIfEarly(this.#lastSentAtMs + this.#sendIntervalMs, nowMs);
+    if (nowMs < this.#assumeLowLatencyUntilMs) return false;
+    return !this.#scheduleWakeIfNotYetDue(this.#lastSentAtMs + this.#sendIntervalMs, nowMs);
   }
 
   /**
@@ -127,10 +127,12 @@ export class AppendPacer {
    */
   isThrottled(): boolean {
     const nowMs = this.#clock.nowMs();
-    return nowMs < this.#lowLatencyUntilMs && this.#scheduleWakeIfEarly(this.#throttledUntilMs, nowMs);
+    return (
+      nowMs < this.#assumeLowLatencyUntilMs && this.#scheduleWakeIfNotYetDue(this.#throttledUntilMs, nowMs)
+    );
   }
 
-  #scheduleWakeIfEarly(dueMs: number, nowMs: number): boolean {
+  #scheduleWakeIfNotYetDue(dueMs: number, nowMs: number): boolean {
     if (nowMs >= dueMs) return false;
     if (!this.#isWakeScheduled) this.#clock.setTimer(dueMs - nowMs, this.#onTimer);
     this.#isWakeScheduled = true;

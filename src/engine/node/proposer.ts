@@ -1,5 +1,5 @@
 /** Appends commands and membership changes to a leader's log, and answers their callers when the outcome is known. */
-import { withTime } from "../kv/commands/command-codec.ts";
+import { withCommandTimestamp } from "../kv/commands/command-codec.ts";
 import type { ApplyResult } from "../kv/state-machine.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { LogIndex, Term } from "../raft/entry.ts";
@@ -11,7 +11,7 @@ import {
   PendingProposals,
   type ConfigurationChangeOutcome,
   type ProposalRefusal,
-  type AcceptedProposalOutcome,
+  type OutcomeOfAppendedProposal,
 } from "./pending-proposals.ts";
 import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 
@@ -26,7 +26,7 @@ export class Proposer {
   readonly #pendingWrites: PendingProposals<ApplyResult>;
   readonly #configurationChanges = new PendingProposals<null>(Infinity, Infinity);
   /** The log position of the last change to users or roles that this server has proposed. */
-  #lastAuthChange = LOG_ORIGIN;
+  #lastAuthChangePosition = LOG_ORIGIN;
 
   constructor(node: NodeContext, admission: DiskAdmission, time: ClusterWallClock) {
     this.#wallClock = time;
@@ -39,7 +39,7 @@ export class Proposer {
   /** Statistics about the pending client writes. */
   get pendingWriteStats(): Pick<
     PendingProposals<ApplyResult>,
-    "count" | "unknownOutcomeCount" | "hasOverdue"
+    "count" | "unknownOutcomeCount" | "hasTimedOutProposals"
   > {
     return this.#pendingWrites;
   }
@@ -47,26 +47,26 @@ export class Proposer {
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: AcceptedProposalOutcome) => void,
+    settle: (outcome: OutcomeOfAppendedProposal) => void,
   ): ProposeResult | ProposalRefusal {
     if (!this.#pendingWrites.hasCapacityFor(command.length)) return { kind: "overloaded" };
-    const refusal = this.#diskAdmission.rejectionReason(command, this.#pendingWrites.bytes);
+    const refusal = this.#diskAdmission.rejectionReason(command, this.#pendingWrites.totalCommandBytes);
     if (refusal !== null) return { kind: refusal };
-    const timeMs = this.#wallClock.now();
-    const stamped = timeMs === null ? command : withTime(command, timeMs);
+    const timeMs = this.#wallClock.nowEpochMs();
+    const stamped = timeMs === null ? command : withCommandTimestamp(command, timeMs);
     const proposed = this.#raft.propose({ kind: "command", command: stamped });
     if (proposed.kind !== "accepted") return proposed;
     const { index, term } = proposed;
-    if (changesRights) this.#lastAuthChange = proposed;
-    this.#pendingWrites.add({ index, term, bytes: command.length, settle });
+    if (changesRights) this.#lastAuthChangePosition = proposed;
+    this.#pendingWrites.add({ index, term, commandBytes: command.length, settle });
     this.#node.requestTurn();
     return proposed;
   }
 
   get lastAuthChangeIndex(): LogIndex {
     const { noopIndex, currentTerm } = this.#raft.status();
-    return noopIndex !== null && this.#lastAuthChange.term === currentTerm
-      ? this.#lastAuthChange.index
+    return noopIndex !== null && this.#lastAuthChangePosition.term === currentTerm
+      ? this.#lastAuthChangePosition.index
       : (noopIndex ?? 0);
   }
 
@@ -78,7 +78,7 @@ export class Proposer {
       this.#configurationChanges.add({
         index,
         term,
-        bytes: 0,
+        commandBytes: 0,
         settle: (outcome) => settle(outcome.kind === "done" ? { kind: "done" } : outcome),
       });
       this.#node.wake();
@@ -96,7 +96,7 @@ export class Proposer {
   }
 
   /** Whether pending proposals must be failed, because this server is no longer the leader. */
-  get mustFailPending(): boolean {
+  get mustFailPendingProposals(): boolean {
     return (
       this.#pendingWrites.count + this.#configurationChanges.count > 0 &&
       this.#raft.status().role !== "leader"

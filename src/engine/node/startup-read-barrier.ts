@@ -25,9 +25,9 @@ import type { NodeContext } from "./node-parts.ts";
  * How often the commit index is saved to disk. After a crash, the check for diverged logs uses the saved index to know
  * which entries are committed.
  */
-const COMMIT_SAVE_INTERVAL_MS = 100;
+const COMMIT_INDEX_SAVE_INTERVAL_MS = 100;
 /** Every Nth save of the commit index also fsyncs the end mark, the file that records the position of the log's last entry. */
-const COMMIT_SAVES_PER_FSYNC = 10;
+const COMMIT_INDEX_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */
 const READ_INDEX_RETRY_MS = 50;
 
@@ -35,17 +35,17 @@ export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
   /** An upper bound on the log index that clients may have read before the restart, or Infinity if the files give none. */
-  readonly #maxServedIndexFromDisk: LogIndex;
+  readonly #maxIndexServedBeforeRestart: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
-  readonly #replayDone = Promise.withResolvers<void>();
+  readonly #replayCompletion = Promise.withResolvers<void>();
   #isReplaying = true;
   #nextReadIndexAtMs = -Infinity;
   #savedCommitIndex: LogIndex;
   /** The timer for the next save of the commit index. It stays set until that write has finished. */
-  #commitSaveTimer: Timer | null = null;
-  #commitSavesSinceFsync = 0;
-  #commitIndexWrite = Promise.resolve();
-  #isHalted = false;
+  #commitIndexSaveTimer: Timer | null = null;
+  #commitIndexSavesSinceFsync = 0;
+  #latestCommitIndexSave = Promise.resolve();
+  #hasNodeHalted = false;
 
   constructor(context: NodeContext, reads: LinearizableReads, { committed }: RecoveredStorage) {
     const status = context.raft.status();
@@ -53,18 +53,18 @@ export class StartupReadBarrier {
     this.#reads = reads;
     this.#commitIndexAtStart = status.commitIndex;
     this.#savedCommitIndex = status.commitIndex;
-    if (committed?.coversServed === true) this.#maxServedIndexFromDisk = committed.index;
-    else this.#maxServedIndexFromDisk = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
+    if (committed?.coversServed === true) this.#maxIndexServedBeforeRestart = committed.index;
+    else this.#maxIndexServedBeforeRestart = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
   }
 
   /** Whether this server has caught up with everything it may have served before. It never reverts to false. */
   get hasCaughtUpAfterRestart(): boolean {
-    return this.#context.machine.appliedIndex >= this.#maxServedIndex;
+    return this.#context.machine.appliedIndex >= this.#indexToApplyBeforeReads;
   }
 
   /** Resolves when the node has applied all entries that were known to be committed at startup, or when it halts. */
   get whenReplayed(): Promise<void> {
-    return this.#replayDone.promise;
+    return this.#replayCompletion.promise;
   }
 
   /** Tracks the log replay, and schedules read index requests and saves of the commit index. Called during housekeeping. */
@@ -74,48 +74,48 @@ export class StartupReadBarrier {
     // members repair such values from each other.
     if (
       this.#isReplaying &&
-      (machine.appliedIndex >= this.#commitIndexAtStart || machine.blockingDamagedValue !== null)
+      (machine.appliedIndex >= this.#commitIndexAtStart || machine.damagedValueBlockingApply !== null)
     ) {
       this.#isReplaying = false;
-      this.#replayDone.resolve();
+      this.#replayCompletion.resolve();
     }
     if (
-      this.#maxServedIndexFromDisk === Infinity &&
+      this.#maxIndexServedBeforeRestart === Infinity &&
       !this.hasCaughtUpAfterRestart &&
       status.leaderId !== null
     )
       this.#requestReadIndex();
-    this.#scheduleCommitSave(status);
+    this.#scheduleCommitIndexSave(status);
   }
 
   /** Called when more of the log is durable. */
   onLogPersisted(): void {
-    if (this.#commitSaveTimer === null) this.#scheduleCommitSave(this.#context.raft.status());
+    if (this.#commitIndexSaveTimer === null) this.#scheduleCommitIndexSave(this.#context.raft.status());
   }
 
-  halt(): void {
-    this.#isHalted = true;
-    this.#commitSaveTimer?.cancel();
-    this.#replayDone.resolve();
+  handleNodeHalted(): void {
+    this.#hasNodeHalted = true;
+    this.#commitIndexSaveTimer?.cancel();
+    this.#replayCompletion.resolve();
   }
 
   /** Saves the commit index at a clean stop. Call it once the node has stopped applying entries and has written its log. */
-  async saveOnShutdown(): Promise<void> {
+  async saveCommitIndexOnShutdown(): Promise<void> {
     const { machine, raft } = this.#context;
-    await this.#commitIndexWrite;
+    await this.#latestCommitIndexSave;
     // If the previous run crashed and this run has not caught up since, clients may have read beyond the index saved
     // here.
-    const coversServed = this.#maxServedIndex <= raft.status().commitIndex;
+    const coversServed = this.#indexToApplyBeforeReads <= raft.status().commitIndex;
     const index = Math.max(
       machine.appliedIndex,
       this.#savedCommitIndex,
-      coversServed ? this.#maxServedIndex : 0,
+      coversServed ? this.#indexToApplyBeforeReads : 0,
     );
     await this.#saveCommitIndex(index, coversServed);
   }
 
-  get #maxServedIndex(): LogIndex {
-    return Math.min(this.#maxServedIndexFromDisk, this.#reads.lowestReadIndex);
+  get #indexToApplyBeforeReads(): LogIndex {
+    return Math.min(this.#maxIndexServedBeforeRestart, this.#reads.lowestReadIndexSinceStartup);
   }
 
   #requestReadIndex(): void {
@@ -127,24 +127,25 @@ export class StartupReadBarrier {
       .then(() => (this.#nextReadIndexAtMs = clock.nowMs() + READ_INDEX_RETRY_MS));
   }
 
-  #scheduleCommitSave(status: RaftStatus): void {
-    if (this.#commitSaveTimer !== null || this.#isHalted) return;
-    if (durableCommitIndexOf(status) <= this.#savedCommitIndex && this.#commitSavesSinceFsync === 0) return;
-    this.#commitSaveTimer = this.#context.clock.setTimer(COMMIT_SAVE_INTERVAL_MS, () => {
-      this.#commitIndexWrite = this.#runPeriodicCommitSave().catch(this.#context.fail);
+  #scheduleCommitIndexSave(status: RaftStatus): void {
+    if (this.#commitIndexSaveTimer !== null || this.#hasNodeHalted) return;
+    if (durableCommitIndexOf(status) <= this.#savedCommitIndex && this.#commitIndexSavesSinceFsync === 0)
+      return;
+    this.#commitIndexSaveTimer = this.#context.clock.setTimer(COMMIT_INDEX_SAVE_INTERVAL_MS, () => {
+      this.#latestCommitIndexSave = this.#saveCommitIndexAndReschedule().catch(this.#context.fail);
     });
   }
 
-  async #runPeriodicCommitSave(): Promise<void> {
+  async #saveCommitIndexAndReschedule(): Promise<void> {
     const { raft } = this.#context;
     const earlierIndex = this.#savedCommitIndex;
     this.#savedCommitIndex = Math.max(earlierIndex, durableCommitIndexOf(raft.status()));
-    this.#commitSavesSinceFsync = (this.#commitSavesSinceFsync + 1) % COMMIT_SAVES_PER_FSYNC;
-    const syncs = this.#commitSavesSinceFsync === 0;
+    this.#commitIndexSavesSinceFsync = (this.#commitIndexSavesSinceFsync + 1) % COMMIT_INDEX_SAVES_PER_FSYNC;
+    const syncs = this.#commitIndexSavesSinceFsync === 0;
     if (syncs || this.#savedCommitIndex > earlierIndex)
       await this.#saveCommitIndex(this.#savedCommitIndex, false, syncs);
-    this.#commitSaveTimer = null;
-    this.#scheduleCommitSave(raft.status());
+    this.#commitIndexSaveTimer = null;
+    this.#scheduleCommitIndexSave(raft.status());
   }
 
   async #saveCommitIndex(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {

@@ -63,7 +63,7 @@ export class Ticker {
   }
 
   /** Runs the ticks that have elapsed during an idle sleep. Call it before handling an input whose effect depends on the time. */
-  catchUp(): void {
+  runSkippedTicks(): void {
     if (this.#timer !== null) this.#runElapsedTicks();
   }
 

@@ -9,7 +9,7 @@ import type { PeerReply, PeerRequest } from "./peer-message.ts";
  *   - "refused": the peer's machine, or a proxy, reported that no process is listening.
  *   - "failed": the cause is unknown, as after a timeout.
  */
-export type ConnectionEnd = "closed" | "refused" | "failed";
+export type DisconnectReason = "closed" | "refused" | "failed";
 
 /** Sends requests to the other servers. Requests may be lost or reordered. */
 export interface Transport {
@@ -26,7 +26,7 @@ export interface Transport {
    * Opens a connection that carries no requests, and calls `onEnd` when the connection ends. Returns a function that
    * closes the connection without calling `onEnd`.
    */
-  openIdleConnection(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void;
+  connectToDetectPeerExit(to: MemberId, onEnd: (end: DisconnectReason) => void): () => void;
   /** Returns how long ago `to` last read a part of a large request; null if it never has. */
   sinceProgressMs?(to: MemberId): number | null;
   /** Connects to the other members without the usual pause between attempts. Returns how many are reachable now. */

@@ -44,7 +44,7 @@ export interface OutgoingRequest {
 }
 
 export interface OutgoingReply {
-  readonly rpc: RpcId;
+  readonly rpcId: RpcId;
   readonly reply: Reply;
 }
 
@@ -60,7 +60,7 @@ export interface ReadIndexOutcome {
   readonly readIndex: LogIndex | null;
 }
 
-export interface EntryLimits {
+export interface LogReadLimits {
   readonly through: LogIndex;
   readonly maxEntries: number;
   /** The size limit. A single entry that exceeds it is still returned. */
@@ -68,7 +68,7 @@ export interface EntryLimits {
 }
 
 /** Asks for entries that are only on disk (fetches.ts). */
-export interface LogFetch extends EntryLimits {
+export interface LogFetch extends LogReadLimits {
   readonly from: LogIndex;
   /** The follower that needs the entries, or null if this server needs them to replay its own log. */
   readonly follower: MemberId | null;
@@ -82,7 +82,7 @@ export interface FetchedEntries {
   readonly entries: readonly Entry[];
 }
 
-export interface Batch {
+export interface ReadyBatch {
   readonly requests: readonly OutgoingRequest[];
   readonly replies: readonly OutgoingReply[];
   /** What must be written to disk, or null if there is nothing. */
@@ -90,11 +90,11 @@ export interface Batch {
   /** The position of a received snapshot that the driver must now load into the state machine, or null. */
   readonly snapshotToInstall: LogPosition | null;
   /** The outcomes of read index requests. Each request that `Raft.requestReadIndex` accepted gets one. */
-  readonly readOutcomes: readonly ReadIndexOutcome[];
+  readonly readIndexOutcomes: readonly ReadIndexOutcome[];
   /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
   /**
-   * Ranges of log entries that the driver must read from disk. It passes the result of each read to `Raft.handleFetched`, at
+   * Ranges of log entries that the driver must read from disk. It passes the result of each read to `Raft.handleFetchedEntries`, at
    * any later time.
    */
   readonly logFetches: readonly LogFetch[];

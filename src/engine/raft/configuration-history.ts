@@ -1,7 +1,7 @@
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import { type Configuration, votersOf } from "./configuration.ts";
 import type { Entry, LogIndex, MemberId } from "./entry.ts";
-import { configurationsOf, type PersistentState } from "./persistent-state.ts";
+import { configurationEntriesOf, type PersistentState } from "./persistent-state.ts";
 
 /** A configuration, and the log index at which it takes effect. */
 interface IndexedConfiguration {
@@ -23,7 +23,7 @@ export class ConfigurationHistory {
    * covers. If that entry has been compacted, the index of the log's base is used as an upper bound.
    */
   constructor({ log, snapshot, configuration, configurationFrom = 0 }: PersistentState) {
-    const entries = configurationsOf(log);
+    const entries = configurationEntriesOf(log);
     const entry = entries.findLast(({ index }) => index <= snapshot.index);
     const latestPossible = snapshot.index === 0 ? configurationFrom : log.base.index;
     this.#configurations = [indexedConfiguration(entry?.index ?? latestPossible, configuration)];
@@ -31,11 +31,11 @@ export class ConfigurationHistory {
   }
 
   get #first(): IndexedConfiguration {
-    return defined(this.#configurations[0], "a configuration");
+    return requireDefined(this.#configurations[0], "a configuration");
   }
 
   get #latest(): IndexedConfiguration {
-    return defined(this.#configurations.at(-1), "a configuration");
+    return requireDefined(this.#configurations.at(-1), "a configuration");
   }
 
   get latest(): Configuration {

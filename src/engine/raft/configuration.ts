@@ -24,7 +24,7 @@ export type ConfigurationChange =
   | { readonly kind: "remove"; readonly id: MemberId };
 
 /** Why a change was refused. Nothing was changed. */
-export type ChangeRefusal =
+export type MembershipChangeRefusal =
   /** This leader's no-op entry is not committed yet, or has reached too few voters of the new configuration. Retry soon. */
   | "notReady"
   /** The previous change is not committed yet. */
@@ -56,7 +56,7 @@ export function votersOf(configuration: Configuration): readonly MemberId[] {
 }
 
 /** Returns the member `id`, or null. */
-export function memberOf(configuration: Configuration, id: MemberId): Member | null {
+export function findMemberById(configuration: Configuration, id: MemberId): Member | null {
   return configuration.find((member) => member.id === id) ?? null;
 }
 

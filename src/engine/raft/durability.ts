@@ -43,12 +43,12 @@ export class DurabilityTracker {
     return this.isPersisted(this.#hardStateWriteSequence);
   }
 
-  saveHardState(hardState: HardState): void {
+  queueHardStateWrite(hardState: HardState): void {
     this.#pendingHardState = hardState;
     this.#hardStateWriteSequence = this.#nextWriteSequence;
   }
 
-  append(entries: readonly Entry[]): void {
+  queueAppend(entries: readonly Entry[]): void {
     if (this.#pendingWrites.at(-1)?.kind === "append")
       for (const entry of entries) this.#pendingAppendEntries.push(entry);
     else
@@ -56,12 +56,12 @@ export class DurabilityTracker {
     this.#recordLogEnd(entries.at(-1)?.index ?? 0);
   }
 
-  truncate(from: LogIndex): void {
+  queueTruncation(from: LogIndex): void {
     this.#pendingWrites.push({ kind: "truncate", from });
     this.#invalidateDurabilityFrom(from);
   }
 
-  compact(snapshot: LogPosition, through: LogIndex): void {
+  queueCompaction(snapshot: LogPosition, through: LogIndex): void {
     this.#pendingWrites.push({ kind: "compact", snapshot, through });
   }
 
@@ -69,7 +69,7 @@ export class DurabilityTracker {
    * Queues a write that replaces the log with a snapshot. Entries up to `commitIndex` are part of the snapshot, so
    * their durability is unaffected. Later entries may conflict with the snapshot, so they no longer count as durable.
    */
-  installSnapshot(snapshot: LogPosition, commitIndex: LogIndex): void {
+  queueSnapshotInstall(snapshot: LogPosition, commitIndex: LogIndex): void {
     this.#pendingWrites.push({ kind: "install", snapshot });
     this.#invalidateDurabilityFrom(commitIndex + 1);
     this.#recordLogEnd(snapshot.index);
@@ -101,7 +101,7 @@ export class DurabilityTracker {
    * Returns the sequence number of the write batch that must be synced for both the hard state and the log up to
    * `index` to be durable.
    */
-  writeSequenceCovering(index: LogIndex): number {
+  sequenceOfWriteCovering(index: LogIndex): number {
     if (index <= this.#durableIndex) return this.#hardStateWriteSequence;
     const mark = this.#unsyncedLogEnds.find(({ lastIndex }) => lastIndex >= index);
     assert(mark !== undefined, `entry ${index} was never written`);

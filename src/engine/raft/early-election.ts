@@ -18,14 +18,14 @@ export function beginEarlyElection(state: RaftState): void {
     endTick: state.nowTick + state.options.electionTimeoutMaxTicks,
     preVoteRetryTick: 0,
   };
-  delayRetryForRival(state);
+  delayPreVoteToLetRivalWin(state);
 }
 
 /**
  * Delays this server's next pre-vote in an early election, so that a rival candidate has time to persist its term and
  * request votes.
  */
-export function delayRetryForRival(state: RaftState): void {
+export function delayPreVoteToLetRivalWin(state: RaftState): void {
   if (state.earlyElection === null) return;
   state.earlyElection.preVoteRetryTick = state.nowTick + 2 * state.options.heartbeatTicks;
 }
@@ -39,7 +39,7 @@ export function suspendElectionRetry(state: RaftState): void {
 }
 
 /** Lets a candidate that was denied a vote try again soon, because the votes may be split. */
-export function suspectSplitVote({ earlyElection, nowTick, options }: RaftState): void {
+export function retrySoonInCaseOfSplitVote({ earlyElection, nowTick, options }: RaftState): void {
   if (earlyElection === null) return;
   earlyElection.preVoteRetryTick = Math.min(earlyElection.preVoteRetryTick, nowTick + options.heartbeatTicks);
 }
@@ -53,12 +53,12 @@ export function outranksCandidate(state: RaftState, rival: RequestVote): boolean
   const order =
     log.lastTerm - rival.lastLogTerm ||
     log.lastIndex - rival.lastLogIndex ||
-    electionTimeoutAdvantageMs(state, rival);
+    rivalTimeoutMinusOwnMs(state, rival);
   return order === 0 ? id < rival.candidateId : order > 0;
 }
 
 /** Returns by how much this server's election timeout is shorter than the rival's, or 0 if either is unknown. */
-export function electionTimeoutAdvantageMs({ options }: RaftState, rival: RequestVote): number {
+export function rivalTimeoutMinusOwnMs({ options }: RaftState, rival: RequestVote): number {
   if (options.electionTimeoutMs === undefined || rival.electionTimeoutMs === undefined) return 0;
   return rival.electionTimeoutMs - options.electionTimeoutMs;
 }

@@ -8,14 +8,14 @@
  * for itself are durable.
  */
 import type { RpcId } from "./batch.ts";
-import { memberOf } from "./configuration.ts";
+import { findMemberById } from "./configuration.ts";
 import {
-  delayRetryForRival,
+  delayPreVoteToLetRivalWin,
   suspendElectionRetry,
   beginEarlyElection,
   outranksCandidate,
-  suspectSplitVote,
-  electionTimeoutAdvantageMs,
+  retrySoonInCaseOfSplitVote,
+  rivalTimeoutMinusOwnMs,
 } from "./early-election.ts";
 import type { MemberId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
@@ -64,7 +64,7 @@ function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;
   if (earlyElection === null) return false;
   if (role.kind === "preCandidate") {
-    delayRetryForRival(state);
+    delayPreVoteToLetRivalWin(state);
     requestVotes(state, state.currentTerm + 1, true);
     return true;
   }
@@ -88,7 +88,7 @@ function campaign(state: RaftState): void {
 function mayCampaign({ id, isVoter, configurations, commitIndex }: RaftState): boolean {
   const { latestIndex } = configurations;
   if (isVoter || latestIndex <= commitIndex) return isVoter;
-  return memberOf(configurations.at(latestIndex - 1), id)?.voter === true;
+  return findMemberById(configurations.at(latestIndex - 1), id)?.voter === true;
 }
 
 /** Waits for another leader, because this server cannot campaign. */
@@ -116,7 +116,7 @@ function becomeCandidate(state: RaftState): void {
 }
 
 /** Requests votes once a candidate's term and vote are durable. Called whenever something has become durable. */
-export function requestVotesIfDurable(state: RaftState): void {
+export function requestVotesIfOwnVoteIsDurable(state: RaftState): void {
   const { role } = state;
   if (role.kind !== "candidate" || role.hasRequestedVotes || !state.durability.hardStateIsDurable) return;
   role.hasRequestedVotes = true;
@@ -147,12 +147,12 @@ function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boole
 
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
-    if (electionTimeoutAdvantageMs(state, request) > 0 && outranksCandidate(state, request))
-      preemptRival(state, request);
+    if (rivalTimeoutMinusOwnMs(state, request) > 0 && outranksCandidate(state, request))
+      campaignAheadOfRival(state, request);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
-    state.outgoingReplies.push({ rpc, reply });
-    if (state.earlyElection !== null) resolveRivalPreVote(state, request, reply.voteGranted);
+    state.outgoingReplies.push({ rpcId: rpc, reply });
+    if (state.earlyElection !== null) yieldToRivalOrAskItAgain(state, request, reply.voteGranted);
     return;
   }
   if (request.term > state.currentTerm) state.stepDown(request.term, "higherTerm");
@@ -170,7 +170,7 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  * this server the preferred leader. This happens only once per term, so that the rival can still win if it is the only
  * server that can reach a majority.
  */
-function preemptRival(state: RaftState, rival: RequestVote): void {
+function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
   if (hasLiveLeader(state)) return;
   // Ignore an outdated request, and one from a removed server. Campaigning could interrupt an election in progress.
   if (rival.term <= state.currentTerm || !state.configurations.voters.includes(rival.candidateId)) return;
@@ -185,10 +185,10 @@ function preemptRival(state: RaftState, rival: RequestVote): void {
  * Follows up on a rival's pre-vote request during an early election. If this server granted the pre-vote, it stops
  * campaigning. If this server ranks higher, it requests the rival's pre-vote again.
  */
-function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: boolean): void {
+function yieldToRivalOrAskItAgain(state: RaftState, rival: RequestVote, isGranted: boolean): void {
   const isCampaigning = state.role.kind === "preCandidate";
   if (isGranted) {
-    delayRetryForRival(state);
+    delayPreVoteToLetRivalWin(state);
     if (isCampaigning) state.role = { kind: "follower", leaderId: null };
   } else if (
     isCampaigning &&
@@ -209,7 +209,7 @@ function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply 
     !hasLiveLeader(state) &&
     !(state.earlyElection !== null && outranksCandidate(state, request)) &&
     (request.term > state.currentTerm
-      ? state.log.isUpToDate(request.lastLogIndex, request.lastLogTerm)
+      ? state.log.isCandidateLogUpToDate(request.lastLogIndex, request.lastLogTerm)
       : mayVoteFor(state, request));
   const term = voteGranted ? request.term : state.currentTerm;
   return { kind: "requestVoteReply", term, voteGranted };
@@ -220,7 +220,7 @@ function mayVoteFor(state: RaftState, request: RequestVote): boolean {
   if (state.mustWithholdVoteFor({ index: request.lastLogIndex, term: request.lastLogTerm })) return false;
   if (request.term !== state.currentTerm) return false;
   if (state.votedFor !== null && state.votedFor !== request.candidateId) return false;
-  return state.log.isUpToDate(request.lastLogIndex, request.lastLogTerm);
+  return state.log.isCandidateLogUpToDate(request.lastLogIndex, request.lastLogTerm);
 }
 
 /** Returns whether this server leads, or has received a request from the leader within the minimum election timeout. */
@@ -247,7 +247,7 @@ export function handleRequestVoteReply(
   } else if (reply.term > state.currentTerm) {
     state.stepDown(reply.term, "higherTerm");
   } else if (role.kind === "candidate" && !request.preVote && request.term === state.currentTerm) {
-    suspectSplitVote(state);
+    retrySoonInCaseOfSplitVote(state);
   }
 }
 

@@ -30,11 +30,11 @@ const MAX_ADDRESS_LENGTH = 300;
 const ADDRESS_PATTERN = /^[\x21-\x7e]*$/;
 
 export function writeEntry(writer: MessageWriter, { term, payload }: Entry): void {
-  writer.writeBytes(payloadFields(payload));
+  writer.writeBytes(encodePayloadFields(payload));
   writer.writeField(TERM_FIELD, term);
 }
 
-function payloadFields(payload: Payload): Buffer {
+function encodePayloadFields(payload: Payload): Buffer {
   switch (payload.kind) {
     case "noop":
       return encodeMessage([[KIND_FIELD, KIND_NOOP]]);

@@ -1,6 +1,6 @@
 /**
  * Fetches log entries that are no longer cached in memory (log.ts). The core does no I/O, so it asks the driver for
- * them, and the driver answers with `Raft.handleFetched`. Only committed entries leave the cache, so even a late answer is
+ * them, and the driver answers with `Raft.handleFetchedEntries`. Only committed entries leave the cache, so even a late answer is
  * correct (rule S7).
  *
  * Example: a leader has compacted its log up to entry 500, and caches the entries from 900 on. A follower reconnects
@@ -15,14 +15,14 @@
 import type { LogFetch } from "./batch.ts";
 import { sliceEntriesWithinLimits, type Entry, type LogIndex, type MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
-import { minFollowerMatchIndex } from "./reachability.ts";
+import { minReachableMatchIndex } from "./reachability.ts";
 import type { RaftState } from "./state.ts";
 
 /**
  * The fraction of the log cache (`windowBytes`) that is never evicted, so that a new leader can serve slightly lagging
  * followers without disk reads.
  */
-const UNEVICTABLE_CACHE_FRACTION = 1 / 16;
+const LOG_CACHE_FRACTION_ALWAYS_KEPT = 1 / 16;
 
 /** Bounds the memory of one fetch. */
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
@@ -32,10 +32,10 @@ export function evictCachedEntries(state: RaftState): void {
   const { log, role, options, appliedIndex, durability } = state;
   if (options.windowBytes === undefined) return;
   log.markEvictable(Math.min(appliedIndex, durability.durableIndex));
-  const tailBytes = UNEVICTABLE_CACHE_FRACTION * options.windowBytes;
+  const tailBytes = LOG_CACHE_FRACTION_ALWAYS_KEPT * options.windowBytes;
   // Evict in bulk, once the cache has twice its minimum size, because each eviction shifts the whole array.
   if (log.evictableBytes <= 2 * tailBytes) return;
-  log.evictFromCache(role.kind === "leader" ? minFollowerMatchIndex(state, role) : Infinity, tailBytes);
+  log.evictFromCache(role.kind === "leader" ? minReachableMatchIndex(state, role) : Infinity, tailBytes);
   if (log.evictableBytes > options.windowBytes) log.evictFromCache(Infinity, options.windowBytes - tailBytes);
 }
 
@@ -53,10 +53,10 @@ export function fetchEntriesForFollower(
   progress: Progress,
   messageBytes: number,
 ): void {
-  if (progress.pendingFetch !== null || progress.hasMissedRequest) return;
+  if (progress.pendingFetchFromDisk !== null || progress.wasRequestLostSinceLastReply) return;
   const { log, options } = state;
   const messages = progress.state === "probe" ? 1 : options.maxInflight - progress.inflightCount;
-  progress.pendingFetch = {
+  progress.pendingFetchFromDisk = {
     follower,
     from: progress.nextIndex,
     through: log.firstCachedIndex - 1,
@@ -64,37 +64,46 @@ export function fetchEntriesForFollower(
     maxBytes: Math.max(messageBytes, Math.min(messages * messageBytes, MAX_FETCH_BYTES)),
     maxMessageBytes: messageBytes,
   };
-  state.logFetches.push(progress.pendingFetch);
+  state.logFetches.push(progress.pendingFetchFromDisk);
 }
 
 /** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
-export class LogReplay {
-  #pendingFetch: LogFetch | null = null;
-  #entries: readonly Entry[] = [];
+export class StartupLogReplay {
+  #pendingFetchFromDisk: LogFetch | null = null;
+  #fetchedEntries: readonly Entry[] = [];
 
-  /** Returns whether `take` would return entries or start a disk read. */
+  /** Returns whether `takeEntriesOrStartFetch` would return entries or start a disk read. */
   canAdvance({ appliedIndex }: RaftState, from: LogIndex): boolean {
-    return this.#pendingFetch === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
+    return (
+      this.#pendingFetchFromDisk === null && (this.#fetchedEntries.length > 0 || appliedIndex + 1 >= from)
+    );
   }
 
   /**
    * Returns the entries from `from` on if they have been read from disk. Otherwise returns none, and requests the read
    * once all earlier entries are applied.
    */
-  take(state: RaftState, from: LogIndex): readonly Entry[] {
-    const entries = this.#entries;
+  takeEntriesOrStartFetch(state: RaftState, from: LogIndex): readonly Entry[] {
+    const entries = this.#fetchedEntries;
     if (entries.length === 0 && this.canAdvance(state, from)) {
-      const { maxCommittedPerBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
+      const { maxEntriesPerApplyBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
       const through = state.log.firstCachedIndex - 1;
-      this.#pendingFetch = { follower: null, from, through, maxEntries, maxBytes, maxMessageBytes: maxBytes };
-      state.logFetches.push(this.#pendingFetch);
+      this.#pendingFetchFromDisk = {
+        follower: null,
+        from,
+        through,
+        maxEntries,
+        maxBytes,
+        maxMessageBytes: maxBytes,
+      };
+      state.logFetches.push(this.#pendingFetchFromDisk);
     }
-    this.#entries = [];
+    this.#fetchedEntries = [];
     return entries;
   }
 
-  handleFetched({ maxEntries, maxBytes }: LogFetch, entries: readonly Entry[]): void {
-    this.#pendingFetch = null;
-    this.#entries = sliceEntriesWithinLimits(entries, 0, maxEntries, maxBytes);
+  handleFetchedEntries({ maxEntries, maxBytes }: LogFetch, entries: readonly Entry[]): void {
+    this.#pendingFetchFromDisk = null;
+    this.#fetchedEntries = sliceEntriesWithinLimits(entries, 0, maxEntries, maxBytes);
   }
 }

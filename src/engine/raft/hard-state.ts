@@ -67,7 +67,7 @@ export function hardStateAfterLostLogTail(before: HardState, end: LogPosition): 
  * Returns the hard state for server `id` when it may have forgotten its votes in terms up to `term`. The new state
  * keeps it from voting a second time in those terms.
  */
-export function hardStateAfterLostVotes(before: HardState, term: Term, id: MemberId): HardState {
+export function hardStateAfterForgottenVotes(before: HardState, term: Term, id: MemberId): HardState {
   if (term > before.currentTerm) return { ...before, currentTerm: term, votedFor: id };
   return { ...before, votedFor: before.votedFor ?? id };
 }

@@ -2,17 +2,17 @@
  * What a leader does (Raft figure 2, "Rules for Servers", "Leaders"): it replicates its log, advances commitIndex,
  * sends heartbeats, and steps down when it cannot reach a majority.
  */
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import type { LogFetch, FetchedEntries } from "./batch.ts";
 import { sliceEntriesWithinLimits, type LogIndex, type MemberId } from "./entry.ts";
 import { fetchEntriesForFollower } from "./fetches.ts";
 import type { FollowerLinkState } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
-import { HIGH_BANDWIDTH_BATCH_FACTOR } from "./options.ts";
+import { FAST_LINK_BATCH_SIZE_MULTIPLIER } from "./options.ts";
 import { Progress } from "./progress.ts";
 import { majority, valueReachedByMajority } from "./quorum.ts";
 import { votersFastestFirst, isMajorityReachable } from "./reachability.ts";
-import { ReadRounds } from "./read-rounds.ts";
+import { ReadIndexRounds } from "./read-rounds.ts";
 import type { LeaderRole } from "./role.ts";
 import { needsSnapshot, recordMatch, sendSnapshot } from "./snapshots.ts";
 import type { RaftState } from "./state.ts";
@@ -27,7 +27,7 @@ export function becomeLeader(state: RaftState): void {
     noopIndex: nextIndex,
     progress: new Map(state.peers.map((peer) => [peer, new Progress(nextIndex, state.nowTick)])),
     heartbeatElapsedTicks: 0,
-    readRounds: new ReadRounds(),
+    readRounds: new ReadIndexRounds(),
     transfer: null,
   };
   state.earlyElection = null;
@@ -116,7 +116,7 @@ function buildAppendEntries(
     term: state.currentTerm,
     leaderId: state.id,
     prevLogIndex,
-    prevLogTerm: defined(state.log.termAt(prevLogIndex), `a leader has no entry ${prevLogIndex}`),
+    prevLogTerm: requireDefined(state.log.termAt(prevLogIndex), `a leader has no entry ${prevLogIndex}`),
     entries: maxEntries === 0 ? [] : state.log.slice(prevLogIndex + 1, maxEntries, maxBytes),
     leaderCommit: state.commitIndex,
     round: leader.readRounds.latestRound,
@@ -165,7 +165,7 @@ export function replicate(
         break;
       }
       const maxBytes = highBandwidthFollowers.includes(peer)
-        ? HIGH_BANDWIDTH_BATCH_FACTOR * maxBatchBytes
+        ? FAST_LINK_BATCH_SIZE_MULTIPLIER * maxBatchBytes
         : maxBatchBytes;
       if (progress.nextIndex < state.log.firstCachedIndex) {
         fetchEntriesForFollower(state, peer, progress, maxBytes);
@@ -193,14 +193,15 @@ export function replicate(
     // Send an idle follower the new commit index. Unless it has watches, do so at most once per tick: the next entries
     // usually carry the index, and a message after every write would double the traffic.
     const isIdle = !progress.paused && (progress.inflightCount === 0 || isDue);
-    const isTold = progress.clientAwaitedIndex === state.commitIndex;
-    const isWanted = (progress.hasWatchers && !isTold) || progress.commitSentTick < state.nowTick;
+    const isTold = progress.highestIndexAwaitedByClients === state.commitIndex;
+    const isWanted =
+      (progress.hasWatchingClients && !isTold) || progress.commitOnlyMessageSentAtTick < state.nowTick;
     if (
       isIdle &&
       isWanted &&
       progress.sentCommitIndex < Math.min(state.commitIndex, heartbeatPrevLogIndex(state, progress))
     ) {
-      progress.commitSentTick = state.nowTick;
+      progress.commitOnlyMessageSentAtTick = state.nowTick;
       sendAppendEntries(state, peer, progress, buildHeartbeat(state, leader, progress));
     }
   }
@@ -216,8 +217,8 @@ export function sendFetchedEntries(
   const { role } = state;
   if (role.kind !== "leader") return;
   const progress = role.progress.get(peer);
-  if (progress?.pendingFetch !== wanted) return;
-  progress.pendingFetch = null;
+  if (progress?.pendingFetchFromDisk !== wanted) return;
+  progress.pendingFetchFromDisk = null;
   if (progress.nextIndex !== wanted.from || !progress.canSend(Infinity)) return;
   if (fetched === null) {
     progress.replicationFailedAtIndex = wanted.from;
@@ -258,8 +259,13 @@ function canDelayReplication(
   peer: MemberId,
   resting: readonly MemberId[],
 ): boolean {
-  const own = defined(leader.progress.get(peer), "a follower has a progress");
-  if (own.state !== "replicate" || own.hasWatchers || own.clientAwaitedIndex >= own.nextIndex) return false;
+  const own = requireDefined(leader.progress.get(peer), "a follower has a progress");
+  if (
+    own.state !== "replicate" ||
+    own.hasWatchingClients ||
+    own.highestIndexAwaitedByClients >= own.nextIndex
+  )
+    return false;
   const { voters } = state.configurations;
   let others = Number(voters.includes(state.id));
   for (const [id, { state: kind, matchIndex, electionTimeoutMs = 0 }] of leader.progress) {
@@ -293,15 +299,15 @@ export function handleAppendEntriesReply(
   request: AppendEntries,
   reply: AppendEntriesReply,
 ): void {
-  const progress = state.progressUnlessDeposed(from, request.term, reply.term);
-  if (progress === null || request.leaderCommit < progress.commitIndexWhenAdded) return;
-  const finished = progress.finishAppend(request);
+  const progress = state.getProgressOrStepDown(from, request.term, reply.term);
+  if (progress === null || request.leaderCommit < progress.commitIndexWhenMemberAdded) return;
+  const finished = progress.finishAndClassifyAppend(request);
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
-  progress.hasMissedRequest = false;
+  progress.wasRequestLostSinceLastReply = false;
   if (state.role.kind === "leader") state.role.readRounds.recordReply(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
-  progress.hasWatchers = reply.isWatched === true;
+  progress.hasWatchingClients = reply.isWatched === true;
   progress.electionTimeoutMs = reply.electionTimeoutMs;
   // Resume replication, unless the follower's disk is full or its next entry is compacted. In the second case the
   // follower may have just rejected a snapshot. In both cases, a pause lasts until the next heartbeat.
@@ -319,7 +325,7 @@ export function handleAppendEntriesReply(
   ) {
     // The condition above ignores a stale rejection, whose entries the follower has since acknowledged in another
     // request.
-    progress.backOff(nextIndexAfterRefusal(state, request, reply));
+    progress.restartProbingAt(nextIndexAfterRefusal(state, request, reply));
     // A conflict at or before `matchIndex` suggests that the follower has lost acknowledged entries. Normally a
     // heartbeat at `matchIndex` confirms the loss. That is impossible if this leader has compacted that entry, so send
     // a snapshot.
@@ -333,11 +339,11 @@ export function handleAppendEntriesReply(
 export function handleAppendEntriesLost(state: RaftState, to: MemberId, request: AppendEntries): void {
   const progress = state.progressOf(to, request.term);
   if (progress === null) return;
-  const finished = progress.finishAppend(request);
+  const finished = progress.finishAndClassifyAppend(request);
   if (finished === "other" || (finished === "inflight" && lastIndexOf(request) <= progress.matchIndex))
     return;
   // Resend only from the start of the lost request, because the requests before it may have arrived.
-  progress.backOff(Math.min(progress.nextIndex, request.prevLogIndex + 1));
+  progress.restartProbingAt(Math.min(progress.nextIndex, request.prevLogIndex + 1));
   progress.paused = true;
 }
 

@@ -2,7 +2,7 @@ import { assert, AssertionError } from "../../base/assert.ts";
 import { entryByteLength, sliceEntriesWithinLimits, type Entry, type LogIndex, type Term } from "./entry.ts";
 import { termsOf, type SavedLog } from "./persistent-state.ts";
 import type { LogPosition } from "./snapshot-position.ts";
-import { TermRuns } from "./term-runs.ts";
+import { TermsByLogIndex } from "./term-runs.ts";
 
 /** The memory overhead of an entry, excluding its command. */
 const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
@@ -18,7 +18,7 @@ const ENTRY_MEMORY_OVERHEAD_BYTES = 400;
  *     | only on disk | cached and on disk | cached; unapplied or not durable |
  */
 export class Log {
-  #terms: TermRuns;
+  #terms: TermsByLogIndex;
   #cachedEntries: Entry[];
   /** The last entry that is applied and durable, and so may be evicted from memory. */
   #lastEvictableIndex: LogIndex;
@@ -133,7 +133,7 @@ export class Log {
 
   /** Discards all entries and continues after `base`. */
   reset(base: LogPosition): void {
-    this.#terms = new TermRuns(base);
+    this.#terms = new TermsByLogIndex(base);
     this.#cachedEntries = [];
     this.#lastEvictableIndex = base.index;
     this.#evictableBytes = 0;
@@ -143,7 +143,7 @@ export class Log {
    * Returns whether a candidate's log, which ends at `lastIndex` and `lastTerm`, is at least as up to date as this log
    * (Raft §5.4.1).
    */
-  isUpToDate(lastIndex: LogIndex, lastTerm: Term): boolean {
+  isCandidateLogUpToDate(lastIndex: LogIndex, lastTerm: Term): boolean {
     return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);
   }
 

@@ -11,11 +11,11 @@
  */
 import { unreachable } from "../../base/assert.ts";
 import {
-  type ChangeRefusal,
+  type MembershipChangeRefusal,
   type Configuration,
   type ConfigurationChange,
   MAX_MEMBERS,
-  memberOf,
+  findMemberById,
   votersOf,
   incarnationField,
 } from "./configuration.ts";
@@ -30,14 +30,14 @@ import type { RaftState } from "./state.ts";
  * The result of proposing a membership change. An accepted change takes effect at once, but is final only when its
  * entry is committed.
  */
-export type ChangeResult =
+export type MembershipProposalResult =
   | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "diskFull" }
-  | { readonly kind: "refused"; readonly why: ChangeRefusal };
+  | { readonly kind: "refused"; readonly why: MembershipChangeRefusal };
 
 /** Validates a membership change, and appends it to the leader's log. */
-export function changeConfiguration(state: RaftState, change: ConfigurationChange): ChangeResult {
+export function changeConfiguration(state: RaftState, change: ConfigurationChange): MembershipProposalResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
   if (state.diskFull) return { kind: "diskFull" };
@@ -71,7 +71,7 @@ function hasQuorumWithout(state: RaftState, { progress }: LeaderRole, id: Member
 function reasonToRefuseAnyChange(
   { commitIndex, configurations }: RaftState,
   leader: LeaderRole,
-): ChangeRefusal | null {
+): MembershipChangeRefusal | null {
   if (commitIndex < leader.noopIndex) return "notReady";
   if (configurations.latestIndex > commitIndex) return "inProgress";
   return leader.transfer === null ? null : "transferring";
@@ -82,9 +82,9 @@ function reasonToRefuseChange(
   state: RaftState,
   leader: LeaderRole,
   change: ConfigurationChange,
-): ChangeRefusal | null {
+): MembershipChangeRefusal | null {
   const { latest, voters } = state.configurations;
-  const member = memberOf(latest, change.id);
+  const member = findMemberById(latest, change.id);
   switch (change.kind) {
     case "add": {
       if (member !== null) return "member";
@@ -153,7 +153,7 @@ function syncProgressWithMembers(state: RaftState, { progress }: LeaderRole): vo
     if (progress.has(peer)) continue;
     const added = new Progress(state.log.lastIndex + 1, state.nowTick);
     added.lastContactTick = -Infinity;
-    added.commitIndexWhenAdded = state.commitIndex;
+    added.commitIndexWhenMemberAdded = state.commitIndex;
     progress.set(peer, added);
   }
 }

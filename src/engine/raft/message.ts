@@ -34,13 +34,13 @@ export interface LogHistory {
   readonly outvoted?: number | undefined;
 }
 
-interface DriverFields {
+interface RequestFieldsAddedByDriver {
   /** The receiver's incarnation in the sender's configuration. Added and read by the drivers (node/messenger.ts). */
   readonly toIncarnation?: number | undefined;
   readonly history?: LogHistory | undefined;
 }
 
-export interface RequestVote extends DriverFields {
+export interface RequestVote extends RequestFieldsAddedByDriver {
   readonly kind: "requestVote";
   readonly term: Term;
   readonly candidateId: MemberId;
@@ -60,7 +60,7 @@ export interface RequestVoteReply {
   readonly timeOfDayMs?: number | undefined;
 }
 
-export interface AppendEntries extends DriverFields {
+export interface AppendEntries extends RequestFieldsAddedByDriver {
   readonly kind: "appendEntries";
   readonly term: Term;
   readonly leaderId: MemberId;

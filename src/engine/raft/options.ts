@@ -16,7 +16,7 @@ export interface RaftOptions {
   /** The maximum number of entries in one AppendEntries. */
   readonly maxBatchEntries: number;
   /**
-   * The byte limit of one AppendEntries (see also HIGH_BANDWIDTH_BATCH_FACTOR). A larger entry is sent alone. The same limit
+   * The byte limit of one AppendEntries (see also FAST_LINK_BATCH_SIZE_MULTIPLIER). A larger entry is sent alone. The same limit
    * caps the entries applied per turn, because a single entry may hold thousands of writes.
    */
   readonly maxBatchBytes: number;
@@ -32,7 +32,7 @@ export interface RaftOptions {
    * The maximum number of committed entries that the driver receives per turn. Applying a long log all at once would
    * delay heartbeats.
    */
-  readonly maxCommittedPerBatch: number;
+  readonly maxEntriesPerApplyBatch: number;
   /**
    * The memory limit for caching applied entries, which lagging followers may still need. If absent, the whole log
    * stays in memory.
@@ -50,8 +50,8 @@ export function checkOptions(options: RaftOptions): void {
   );
   assert(min < max, "election timeouts must vary");
   assert(options.maxBatchEntries >= 1 && options.maxInflight >= 1, "batches and windows hold at least one");
-  assert(options.maxCommittedPerBatch >= 1, "a batch applies at least one entry");
+  assert(options.maxEntriesPerApplyBatch >= 1, "a batch applies at least one entry");
 }
 
 /** On a high-bandwidth link, a batch may be this many times `maxBatchBytes`. */
-export const HIGH_BANDWIDTH_BATCH_FACTOR = 4;
+export const FAST_LINK_BATCH_SIZE_MULTIPLIER = 4;

@@ -2,14 +2,14 @@ import type { Configuration } from "./configuration.ts";
 import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
 import type { LogPosition } from "./snapshot-position.ts";
-import { TermRuns } from "./term-runs.ts";
+import { TermsByLogIndex } from "./term-runs.ts";
 
 /** The log as recovered at startup. It reaches at least up to the snapshot. */
 export interface SavedLog {
   /** The position just before the log's first entry. It is never later than the snapshot's position. */
   readonly base: LogPosition;
   /** The terms and configurations of the older, committed entries that are not loaded into memory. */
-  readonly older?: { readonly terms: TermRuns; readonly configurations: readonly Entry[] };
+  readonly older?: { readonly terms: TermsByLogIndex; readonly configurations: readonly Entry[] };
   /** The entries loaded into memory, up to the end of the log. */
   readonly entries: readonly Entry[];
 }
@@ -32,16 +32,16 @@ export interface PersistentState {
   readonly commitIndex?: LogIndex;
 }
 
-/** Returns the terms of all entries of the log, as a new `TermRuns`. */
-export function termsOf({ base, older, entries }: SavedLog): TermRuns {
-  const terms = new TermRuns(base);
+/** Returns the terms of all entries of the log, as a new `TermsByLogIndex`. */
+export function termsOf({ base, older, entries }: SavedLog): TermsByLogIndex {
+  const terms = new TermsByLogIndex(base);
   if (older !== undefined) terms.extend(older.terms);
   for (const { index, term } of entries) terms.append(index, term);
   return terms;
 }
 
 /** Returns all configuration entries of the log. */
-export function configurationsOf({ older, entries }: SavedLog): readonly Entry[] {
+export function configurationEntriesOf({ older, entries }: SavedLog): readonly Entry[] {
   return [...(older?.configurations ?? []), ...entries.filter(isConfiguration)];
 }
 

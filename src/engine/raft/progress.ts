@@ -31,7 +31,7 @@ export class Progress {
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #inflightSnapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
-  pendingFetch: LogFetch | null = null;
+  pendingFetchFromDisk: LogFetch | null = null;
   /** A log index from which replication has failed, or 0. While `nextIndex` equals this index, the follower needs a snapshot. */
   replicationFailedAtIndex: LogIndex = 0;
   /**
@@ -42,18 +42,18 @@ export class Progress {
   /** The highest commit index that the follower can derive from the requests sent to it so far. */
   sentCommitIndex: LogIndex = 0;
   /** When the follower was last sent a message only to report the commit index. */
-  commitSentTick = -Infinity;
+  commitOnlyMessageSentAtTick = -Infinity;
   /** When the follower last replied. Starts at the beginning of the term, or at -Infinity for a newly added member. */
   lastContactTick: number;
   /** Whether a request was lost since the follower's last reply. */
-  hasMissedRequest = false;
+  wasRequestLostSinceLastReply = false;
   /** When the leader began to replicate to this follower. */
   readonly createdAtTick: number;
   /**
    * The leader's commit index when this member was added. A request that carries a lower commit index was sent to an
    * earlier, removed member with the same id, so its reply is ignored.
    */
-  commitIndexWhenAdded: LogIndex = 0;
+  commitIndexWhenMemberAdded: LogIndex = 0;
   /**
    * The latest heartbeat round that the follower has acknowledged in this term, or -1. Linearizable reads wait for a
    * majority to acknowledge a round (read-rounds.ts).
@@ -63,16 +63,16 @@ export class Progress {
    * Ranks the followers that acknowledged the same heartbeat round: a lower number means an earlier reply. The leader
    * sends the heartbeats for reads to the followers that replied first.
    */
-  heartbeatAckOrder = 0;
+  rankByHeartbeatAckTime = 0;
   readonly catchUpTracker: CatchUpTracker;
   /** Whether the follower had free disk space when it last replied; false before the first reply. */
   hasDiskSpace = false;
   /** Whether the follower's last reply said that it has watches. */
-  hasWatchers = false;
+  hasWatchingClients = false;
   /** The follower's minimum election timeout, if it has reported one. */
   electionTimeoutMs: number | undefined = undefined;
   /** The highest log index that clients of the follower are waiting for. */
-  clientAwaitedIndex: LogIndex = 0;
+  highestIndexAwaitedByClients: LogIndex = 0;
 
   constructor(nextIndex: LogIndex, nowTick: number) {
     this.nextIndex = nextIndex;
@@ -110,7 +110,7 @@ export class Progress {
   }
 
   /** Records that a snapshot was answered or lost. Returns false if it was no longer outstanding. */
-  finishSnapshot(request: InstallSnapshot): boolean {
+  endSnapshotTransferIfInflight(request: InstallSnapshot): boolean {
     if (this.#inflightSnapshot !== request) return false;
     this.#enterState("probe");
     return true;
@@ -123,7 +123,7 @@ export class Progress {
    *   - "inflight": any other outstanding request with entries.
    *   - "other": a heartbeat, a request that had already finished, or one that a snapshot has superseded.
    */
-  finishAppend(request: AppendEntries): "probe" | "inflight" | "other" {
+  finishAndClassifyAppend(request: AppendEntries): "probe" | "inflight" | "other" {
     const wasInflight = remove(this.#inflight, request);
     if (this.state === "snapshot") return "other";
     if (this.inflightProbe !== request) return wasInflight ? "inflight" : "other";
@@ -156,7 +156,7 @@ export class Progress {
    * Returns to the probe state at `nextIndex`, but not below matchIndex + 1. If the position does not change,
    * replication pauses until the next heartbeat. That avoids a busy loop with a follower that rejects everything.
    */
-  backOff(nextIndex: LogIndex): void {
+  restartProbingAt(nextIndex: LogIndex): void {
     const previous = this.nextIndex;
     this.nextIndex = Math.max(nextIndex, this.matchIndex + 1);
     if (this.nextIndex === previous) this.paused = true;

@@ -24,10 +24,10 @@
  * correctness rules in src/RULES.md.
  */
 import { assert, unreachable } from "../../base/assert.ts";
-import type { Batch, LogFetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
+import type { ReadyBatch, LogFetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
 import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
-  requestVotesIfDurable,
+  requestVotesIfOwnVoteIsDurable,
   handleLeaderGone,
   handlePeerReconnected,
   handleRequestVote,
@@ -36,7 +36,7 @@ import {
   tickElection,
 } from "./election.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
-import { LogReplay, evictCachedEntries } from "./fetches.ts";
+import { StartupLogReplay, evictCachedEntries } from "./fetches.ts";
 import { handleAppendEntries } from "./follower.ts";
 import {
   advanceCommitIndex,
@@ -50,11 +50,11 @@ import {
   tickLeader,
 } from "./leader.ts";
 import { DEFAULT_LINK_STATE, type FollowerLinkState } from "./links.ts";
-import { changeConfiguration, type ChangeResult } from "./membership.ts";
+import { changeConfiguration, type MembershipProposalResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { minFollowerMatchIndex, rankedTransferTargets } from "./reachability.ts";
+import { minReachableMatchIndex, rankedSuccessors } from "./reachability.ts";
 import {
   requestRead,
   readIndexWithoutHeartbeat,
@@ -77,7 +77,7 @@ import {
   resignLeadership,
   handleTimeoutNowReply,
   transferLeadership,
-  type TransferResult,
+  type LeaderTransferStartResult,
 } from "./transfer.ts";
 
 /**
@@ -97,17 +97,17 @@ export type ProposeResult =
 export class Raft {
   readonly #state: RaftState;
   /** The highest committed index that has been handed to the driver for applying, as an entry or within a snapshot. */
-  #lastDeliveredIndex: LogIndex;
+  #lastIndexHandedOutToApply: LogIndex;
   /** An entry that the leader has reported as committed, but that has not reached this log yet. */
-  #commitAheadOfLog: LogPosition | null = null;
-  readonly #replay = new LogReplay();
+  #committedPositionNotYetInLog: LogPosition | null = null;
+  readonly #startupLogReplay = new StartupLogReplay();
   readonly #diskState = { isFull: false, isStalled: false };
 
   /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
   constructor(options: RaftOptions, recovered: PersistentState) {
     checkOptions(options);
     this.#state = new RaftState(options, recovered);
-    this.#lastDeliveredIndex = recovered.snapshot.index;
+    this.#lastIndexHandedOutToApply = recovered.snapshot.index;
   }
 
   /**
@@ -160,7 +160,7 @@ export class Raft {
   }
 
   /** On a leader, returns how long each follower has been silent. */
-  followerContacts(): readonly {
+  silenceByFollower(): readonly {
     readonly id: MemberId;
     readonly leaderSilenceTicks: number;
     readonly hasReplied: boolean;
@@ -208,7 +208,7 @@ export class Raft {
   /** Reports that `request` will get no reply. For every request the driver calls either this or handleReply. */
   handleLostRequest(to: MemberId, request: Request): void {
     const progress = "term" in request ? this.#state.progressOf(to, request.term) : null;
-    if (progress !== null) progress.hasMissedRequest = true;
+    if (progress !== null) progress.wasRequestLostSinceLastReply = true;
     if (request.kind === "appendEntries") handleAppendEntriesLost(this.#state, to, request);
     else if (request.kind === "installSnapshot") handleInstallSnapshotLost(this.#state, to, request);
   }
@@ -225,13 +225,13 @@ export class Raft {
   }
 
   /** Adds, promotes or removes a member (membership.ts). */
-  changeConfiguration(change: ConfigurationChange): ChangeResult {
+  changeConfiguration(change: ConfigurationChange): MembershipProposalResult {
     return changeConfiguration(this.#state, change);
   }
 
   /**
    * Requests the index that a server must have applied to answer a linearizable read (reads.ts). The outcome comes in
-   * `readOutcomes` of the next batch or a later one.
+   * `readIndexOutcomes` of the next batch or a later one.
    */
   requestReadIndex(id: ReadId): ReadRequestResult {
     return requestRead(this.#state, id);
@@ -243,7 +243,7 @@ export class Raft {
   }
 
   /** Transfers leadership to `to`, or to the best-ranked follower if `to` is null (transfer.ts). */
-  transferLeadership(to: MemberId | null): TransferResult {
+  transferLeadership(to: MemberId | null): LeaderTransferStartResult {
     return transferLeadership(this.#state, to);
   }
 
@@ -256,10 +256,10 @@ export class Raft {
   }
 
   /** On a leader, the reachable voters that have free disk space and are not being sent a snapshot. */
-  get transferTargets(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
+  get eligibleSuccessors(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
     const { role } = this.#state;
     if (role.kind !== "leader") return [];
-    return rankedTransferTargets(this.#state, role)
+    return rankedSuccessors(this.#state, role)
       .filter(([, { state }]) => state !== "snapshot")
       .map(([id, { matchIndex }]) => ({ id, matchIndex }));
   }
@@ -272,7 +272,8 @@ export class Raft {
     const state = this.#state;
     if (position.index <= state.commitIndex || state.role.kind === "leader") return;
     if (state.log.termAt(position.index) === position.term) state.commitTo(position.index);
-    else if (position.index > (this.#commitAheadOfLog?.index ?? 0)) this.#commitAheadOfLog = position;
+    else if (position.index > (this.#committedPositionNotYetInLog?.index ?? 0))
+      this.#committedPositionNotYetInLog = position;
   }
 
   /**
@@ -282,18 +283,18 @@ export class Raft {
    * The follower learns that the entry is committed from the driver's reply to its forwarded write or ReadIndex
    * request.
    */
-  markAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
+  markEntryAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
     if (progress === null) return false;
-    progress.clientAwaitedIndex = Math.max(progress.clientAwaitedIndex, index);
+    progress.highestIndexAwaitedByClients = Math.max(progress.highestIndexAwaitedByClients, index);
     return index >= progress.nextIndex;
   }
 
   /** Reports that all writes up to `sequence` are durable. */
   reportPersisted(sequence: number): void {
     this.#state.durability.markPersisted(sequence);
-    this.#state.releaseReplies();
-    requestVotesIfDurable(this.#state);
+    this.#state.sendReadyReplies();
+    requestVotesIfOwnVoteIsDurable(this.#state);
     advanceCommitIndex(this.#state);
   }
 
@@ -306,9 +307,9 @@ export class Raft {
    * Delivers the entries read from disk for `wanted`, which must be the object from the batch. `fetched` is null if the
    * read failed. Returns false if that failure is fatal, because this server must still apply the entries.
    */
-  handleFetched(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
+  handleFetchedEntries(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
     if (wanted.follower !== null) sendFetchedEntries(this.#state, wanted.follower, wanted, fetched);
-    else if (fetched !== null) this.#replay.handleFetched(wanted, fetched.entries);
+    else if (fetched !== null) this.#startupLogReplay.handleFetchedEntries(wanted, fetched.entries);
     // The failed read is harmless if a leader's snapshot has replaced these entries in the meantime.
     else return wanted.from <= this.#state.log.base.index;
     return true;
@@ -323,7 +324,7 @@ export class Raft {
    */
   compact(snapshot: LogPosition, through: LogIndex, mayRepeat = false): boolean {
     assert(
-      snapshot.index <= this.#lastDeliveredIndex,
+      snapshot.index <= this.#lastIndexHandedOutToApply,
       `a snapshot at ${snapshot.index}, which has not been applied`,
     );
     return compactRaftLog(this.#state, snapshot, through, mayRepeat);
@@ -333,9 +334,9 @@ export class Raft {
    * On a leader, the last log index that all reachable followers hold. A snapshot that is still being sent counts as
    * received. Infinity if no follower is reachable.
    */
-  get minFollowerMatchIndex(): LogIndex {
+  get minReachableMatchIndex(): LogIndex {
     const { role } = this.#state;
-    return role.kind === "leader" ? minFollowerMatchIndex(this.#state, role) : Infinity;
+    return role.kind === "leader" ? minReachableMatchIndex(this.#state, role) : Infinity;
   }
 
   /** On a leader, each follower's matchIndex (0 if unknown), or the index of the snapshot being sent to it. */
@@ -362,25 +363,31 @@ export class Raft {
 
   #onDiskStateChanged(): void {
     this.#state.diskFull = this.#diskState.isFull || this.#diskState.isStalled;
-    this.#state.releaseReplies();
+    this.#state.sendReadyReplies();
   }
 
   /** Returns the effects of all inputs since the last call. */
-  takeBatch(links: FollowerLinkState = DEFAULT_LINK_STATE): Batch {
+  takeBatch(links: FollowerLinkState = DEFAULT_LINK_STATE): ReadyBatch {
     const state = this.#state;
     evictCachedEntries(state);
     if (state.role.kind === "leader") runLeaderTurn(state, state.role, links);
-    const announced = this.#commitAheadOfLog;
-    this.#commitAheadOfLog = null;
+    const announced = this.#committedPositionNotYetInLog;
+    this.#committedPositionNotYetInLog = null;
     if (announced !== null) this.learnCommitted(announced);
     state.endAbstentionIfCaughtUp();
-    const { outgoingRequests, outgoingReplies, readOutcomes, events, snapshotToInstall: install } = state;
+    const {
+      outgoingRequests,
+      outgoingReplies,
+      readIndexOutcomes,
+      events,
+      snapshotToInstall: install,
+    } = state;
     state.outgoingRequests = [];
     state.outgoingReplies = [];
-    state.readOutcomes = [];
+    state.readIndexOutcomes = [];
     state.events = [];
     state.snapshotToInstall = null;
-    if (install !== null) this.#lastDeliveredIndex = install.index;
+    if (install !== null) this.#lastIndexHandedOutToApply = install.index;
     const isDelayed = state.role.kind === "leader" && mayDelayDiskWrite(state, state.role);
     const persist = isDelayed ? null : state.durability.takePendingWrites();
     const committed = this.#takeCommitted();
@@ -392,7 +399,7 @@ export class Raft {
       events,
       diskWrites: persist,
       snapshotToInstall: install,
-      readOutcomes: readOutcomes,
+      readIndexOutcomes,
       logFetches,
       committed,
     };
@@ -400,14 +407,14 @@ export class Raft {
 
   #takeCommitted(): readonly Entry[] {
     const { log, commitIndex, options } = this.#state;
-    const count = Math.min(commitIndex - this.#lastDeliveredIndex, options.maxCommittedPerBatch);
+    const count = Math.min(commitIndex - this.#lastIndexHandedOutToApply, options.maxEntriesPerApplyBatch);
     if (count === 0) return [];
-    const from = this.#lastDeliveredIndex + 1;
+    const from = this.#lastIndexHandedOutToApply + 1;
     const entries =
       from < log.firstCachedIndex
-        ? this.#replay.take(this.#state, from)
+        ? this.#startupLogReplay.takeEntriesOrStartFetch(this.#state, from)
         : log.slice(from, count, options.maxBatchBytes);
-    this.#lastDeliveredIndex += entries.length;
+    this.#lastIndexHandedOutToApply += entries.length;
     return entries;
   }
 
@@ -417,16 +424,16 @@ export class Raft {
     return (
       state.role.kind === "leader" &&
       state.events.length === 0 &&
-      !this.hasMoreCommitted &&
+      !this.hasCommittedEntriesToDeliver &&
       isLeaderIdle(state, state.role)
     );
   }
 
   /** Whether another batch is needed now, to deliver remaining committed entries or to request them from disk. */
-  get hasMoreCommitted(): boolean {
-    const from = this.#lastDeliveredIndex + 1;
+  get hasCommittedEntriesToDeliver(): boolean {
+    const from = this.#lastIndexHandedOutToApply + 1;
     if (from > this.#state.commitIndex) return false;
-    return from >= this.#state.log.firstCachedIndex || this.#replay.canAdvance(this.#state, from);
+    return from >= this.#state.log.firstCachedIndex || this.#startupLogReplay.canAdvance(this.#state, from);
   }
 
   /** Returns the term of the entry at `index`, or null if it is not in the log. Index 0 has term 0. */
@@ -453,7 +460,7 @@ export class Raft {
 
   status(): RaftStatus {
     const { id, role, currentTerm, votedFor, leaderId, commitIndex, log, durability } = this.#state;
-    const { snapshot, abstains, configurations } = this.#state;
+    const { snapshotPosition, abstains, configurations } = this.#state;
     return {
       id,
       role: role.kind,
@@ -466,14 +473,14 @@ export class Raft {
       lastLogIndex: log.lastIndex,
       durableIndex: durability.durableIndex,
       noopIndex: role.kind === "leader" ? role.noopIndex : null,
-      snapshotIndex: snapshot.index,
+      snapshotIndex: snapshotPosition.index,
       diskFull: this.#diskState.isFull,
       diskStalled: this.#diskState.isStalled,
       abstains,
       hasRecentlyResigned: this.#state.hasRecentlyResigned,
       configuration: configurations.latest,
       configurationIndex: configurations.latestIndex,
-      transferTo: role.kind === "leader" ? (role.transfer?.to ?? null) : null,
+      leaderTransferTarget: role.kind === "leader" ? (role.transfer?.to ?? null) : null,
     };
   }
 }

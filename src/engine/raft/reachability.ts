@@ -34,7 +34,7 @@ export function isMajorityReachable(
  * received. A follower is ignored if the leader has compacted the next entry that it needs. Returns Infinity if no
  * follower remains.
  */
-export function minFollowerMatchIndex(state: RaftState, leader: LeaderRole): LogIndex {
+export function minReachableMatchIndex(state: RaftState, leader: LeaderRole): LogIndex {
   const promised = reachableFollowers(state, leader).map(
     ([, { matchOrSnapshotIndex }]) => matchOrSnapshotIndex,
   );
@@ -63,7 +63,7 @@ export function votersFastestFirst(state: RaftState, leader: LeaderRole): readon
     .filter(([id]) => voters.includes(id))
     .toSorted(
       ([, a], [, b]) =>
-        b.ackedHeartbeatRound - a.ackedHeartbeatRound || a.heartbeatAckOrder - b.heartbeatAckOrder,
+        b.ackedHeartbeatRound - a.ackedHeartbeatRound || a.rankByHeartbeatAckTime - b.rankByHeartbeatAckTime,
     );
 }
 
@@ -73,7 +73,7 @@ export function votersFastestFirst(state: RaftState, leader: LeaderRole): readon
  * Voters that are caught up come first, ordered by shortest election timeout and then by longest log. Logs are seldom
  * equal under load, so a voter within one batch of the longest log counts as caught up.
  */
-export function rankedTransferTargets(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
+export function rankedSuccessors(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   const { maxBatchEntries, electionTimeoutMs: ownTimeoutMs = 0 } = state.options;
   const able = reachableFollowers(state, leader).filter(
@@ -92,8 +92,8 @@ export function rankedTransferTargets(state: RaftState, leader: LeaderRole): rea
  * has stored the leader's whole log. The members' disks often fill up together, so a lagging follower might run out of
  * space while it catches up.
  */
-export function othersHaveDiskSpace(state: RaftState, leader: LeaderRole): boolean {
-  const able = rankedTransferTargets(state, leader).filter(
+export function hasFollowerQuorumWithDiskSpace(state: RaftState, leader: LeaderRole): boolean {
+  const able = rankedSuccessors(state, leader).filter(
     ([, { matchIndex }]) => matchIndex === state.log.lastIndex,
   );
   return hasMajority(state.configurations.voters, new Set(able.map(([id]) => id)));

@@ -15,12 +15,12 @@ interface PendingRead {
  * after the read arrived: a reply to an earlier request could be older than the read. All reads that wait when a
  * round begins share it.
  */
-export class ReadRounds {
+export class ReadIndexRounds {
   /** The number of the latest heartbeat round that has begun. */
   latestRound = 0;
   /** The waiting reads, in ascending order of their round. */
   #pending: PendingRead[] = [];
-  #replyCount = 0;
+  #heartbeatAckCount = 0;
 
   add(read: ReadId, readIndex: LogIndex): void {
     this.#pending.push({ readId: read, readIndex, round: this.latestRound + 1 });
@@ -45,9 +45,9 @@ export class ReadRounds {
   /** Records that a follower replied to a request that carried `round`. */
   recordReply(progress: Progress, round: number): void {
     if (round <= progress.ackedHeartbeatRound) return;
-    this.#replyCount += 1;
+    this.#heartbeatAckCount += 1;
     progress.ackedHeartbeatRound = round;
-    progress.heartbeatAckOrder = this.#replyCount;
+    progress.rankByHeartbeatAckTime = this.#heartbeatAckCount;
   }
 
   /**
@@ -57,11 +57,11 @@ export class ReadRounds {
   confirm(round: number): readonly ReadIndexOutcome[] {
     const firstLeft = this.#pending.findIndex((pending) => pending.round > round);
     const done = this.#pending.splice(0, firstLeft < 0 ? this.#pending.length : firstLeft);
-    return done.map(({ readId, readIndex }) => ({ readId: readId, readIndex }));
+    return done.map(({ readId, readIndex }) => ({ readId, readIndex }));
   }
 
   /** Removes and returns all reads. Leadership is lost, so none of them can be confirmed. */
   abandon(): readonly ReadIndexOutcome[] {
-    return this.#pending.splice(0).map(({ readId }) => ({ readId: readId, readIndex: null }));
+    return this.#pending.splice(0).map(({ readId }) => ({ readId, readIndex: null }));
   }
 }

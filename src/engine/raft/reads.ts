@@ -72,5 +72,5 @@ function confirmReads(state: RaftState, { readRounds, progress }: LeaderRole): v
   const confirmed = valueReachedByMajority(state.configurations.voters, (voter) =>
     voter === state.id ? readRounds.latestRound : (progress.get(voter)?.ackedHeartbeatRound ?? 0),
   );
-  state.readOutcomes.push(...readRounds.confirm(confirmed));
+  state.readIndexOutcomes.push(...readRounds.confirm(confirmed));
 }

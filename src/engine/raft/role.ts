@@ -1,7 +1,7 @@
 import type { LogIndex, MemberId } from "./entry.ts";
 import type { TimeoutNow } from "./message.ts";
 import type { Progress } from "./progress.ts";
-import type { ReadRounds } from "./read-rounds.ts";
+import type { ReadIndexRounds } from "./read-rounds.ts";
 
 export interface FollowerRole {
   readonly kind: "follower";
@@ -35,7 +35,7 @@ export interface LeaderRole {
   /** The replication progress of every other member, voter or not. */
   readonly progress: Map<MemberId, Progress>;
   heartbeatElapsedTicks: number;
-  readonly readRounds: ReadRounds;
+  readonly readRounds: ReadIndexRounds;
   /** The leadership transfer in progress, or null. */
   transfer: LeaderTransfer | null;
 }

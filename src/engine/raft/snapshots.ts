@@ -26,7 +26,7 @@ export function compactRaftLog(
   through: LogIndex,
   mayRepeat: boolean,
 ): boolean {
-  if (snapshot.index < state.snapshot.index + Number(!mayRepeat)) return false;
+  if (snapshot.index < state.snapshotPosition.index + Number(!mayRepeat)) return false;
   assert(state.log.termAt(snapshot.index) === snapshot.term, `snapshot ${snapshot.index} of another history`);
   assert(
     through <= snapshot.index,
@@ -40,16 +40,22 @@ export function compactRaftLog(
  * Returns whether a follower needs a snapshot. Once the leader has compacted its log, a follower with an empty log
  * always gets a snapshot, so that it does not replay every past write.
  */
-export function needsSnapshot({ log, snapshot, options }: RaftState, progress: Progress): boolean {
+export function needsSnapshot({ log, snapshotPosition, options }: RaftState, progress: Progress): boolean {
   const { nextIndex, replicationFailedAtIndex } = progress;
-  if (nextIndex === replicationFailedAtIndex) return nextIndex <= snapshot.index;
+  if (nextIndex === replicationFailedAtIndex) return nextIndex <= snapshotPosition.index;
   return nextIndex <= log.base.index && (nextIndex === 1 || options.windowBytes === undefined);
 }
 
 export function sendSnapshot(state: RaftState, to: MemberId, progress: Progress): void {
-  const { currentTerm: term, id: leaderId, snapshot } = state;
-  const configuration = state.configurations.at(snapshot.index);
-  const request: InstallSnapshot = { kind: "installSnapshot", term, leaderId, snapshot, configuration };
+  const { currentTerm: term, id: leaderId, snapshotPosition } = state;
+  const configuration = state.configurations.at(snapshotPosition.index);
+  const request: InstallSnapshot = {
+    kind: "installSnapshot",
+    term,
+    leaderId,
+    snapshot: snapshotPosition,
+    configuration,
+  };
   progress.recordSnapshotSent(request);
   state.send(to, request);
 }
@@ -75,13 +81,13 @@ export function handleInstallSnapshotReply(
   request: InstallSnapshot,
   reply: InstallSnapshotReply,
 ): void {
-  const progress = state.progressUnlessDeposed(from, request.term, reply.term);
+  const progress = state.getProgressOrStepDown(from, request.term, reply.term);
   if (progress === null) return;
-  const wasOutstanding = progress.finishSnapshot(request);
-  if (!wasOutstanding && request.snapshot.index < progress.commitIndexWhenAdded) return;
+  const wasOutstanding = progress.endSnapshotTransferIfInflight(request);
+  if (!wasOutstanding && request.snapshot.index < progress.commitIndexWhenMemberAdded) return;
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
-  progress.hasMissedRequest = false;
+  progress.wasRequestLostSinceLastReply = false;
   if (reply.success) recordMatch(state, progress, request.snapshot.index);
   else if (wasOutstanding) progress.paused = true;
 }
@@ -95,5 +101,5 @@ export function recordMatch(state: RaftState, progress: Progress, index: LogInde
 /** Handles an InstallSnapshot that failed or timed out. */
 export function handleInstallSnapshotLost(state: RaftState, to: MemberId, request: InstallSnapshot): void {
   const progress = state.progressOf(to, request.term);
-  if (progress?.finishSnapshot(request) === true) progress.paused = true;
+  if (progress?.endSnapshotTransferIfInflight(request) === true) progress.paused = true;
 }

@@ -46,7 +46,7 @@ export class RaftState {
   #currentTerm: Term;
   #votedFor: MemberId | null;
   #abstention: Pick<HardState, "abstainsUntil" | "hasLostEnd">;
-  #snapshot: LogPosition;
+  #snapshotPosition: LogPosition;
   #commitIndex: LogIndex;
   #electionTimeoutTicks = 0;
 
@@ -71,7 +71,7 @@ export class RaftState {
   /** The contents of the next batch (batch.ts). */
   outgoingRequests: OutgoingRequest[] = [];
   outgoingReplies: OutgoingReply[] = [];
-  readOutcomes: ReadIndexOutcome[] = [];
+  readIndexOutcomes: ReadIndexOutcome[] = [];
   logFetches: LogFetch[] = [];
   events: RaftEvent[] = [];
   snapshotToInstall: LogPosition | null = null;
@@ -87,7 +87,7 @@ export class RaftState {
     this.#currentTerm = currentTerm;
     this.#votedFor = votedFor;
     this.#abstention = abstention;
-    this.#snapshot = snapshot;
+    this.#snapshotPosition = snapshot;
     this.#commitIndex = snapshot.index;
     this.appliedIndex = snapshot.index;
     assert(this.log.lastTerm <= this.#currentTerm, "the log is ahead of the saved term");
@@ -125,8 +125,8 @@ export class RaftState {
     return this.#commitIndex;
   }
   /** The position of the newest snapshot, or LOG_ORIGIN. It always lies between the log's base and commitIndex. */
-  get snapshot(): LogPosition {
-    return this.#snapshot;
+  get snapshotPosition(): LogPosition {
+    return this.#snapshotPosition;
   }
   /** Whether this server takes no part in elections, because it has not caught up yet (HardState.abstainsUntil). */
   get abstains(): boolean {
@@ -153,7 +153,7 @@ export class RaftState {
    * Handles the term of a reply to a request that this server sent as leader of `term`. Returns the progress of `peer`,
    * or null if the reply no longer matters or its higher term made this server step down.
    */
-  progressUnlessDeposed(peer: MemberId, term: Term, replyTerm: Term): Progress | null {
+  getProgressOrStepDown(peer: MemberId, term: Term, replyTerm: Term): Progress | null {
     if (replyTerm <= this.#currentTerm) return this.progressOf(peer, term);
     this.stepDown(replyTerm, "higherTerm");
     return null;
@@ -200,7 +200,7 @@ export class RaftState {
   }
 
   #saveHardState(): void {
-    this.durability.saveHardState({
+    this.durability.queueHardStateWrite({
       currentTerm: this.#currentTerm,
       votedFor: this.#votedFor,
       ...this.#abstention,
@@ -220,7 +220,7 @@ export class RaftState {
     // leader.
     if (this.role.kind === "leader") {
       this.resetElectionTimer();
-      this.readOutcomes.push(...this.role.readRounds.abandon());
+      this.readIndexOutcomes.push(...this.role.readRounds.abandon());
     }
     this.role = { kind: "follower", leaderId: null };
     this.events.push({ kind: "becameFollower", term: this.#currentTerm, reason });
@@ -234,7 +234,7 @@ export class RaftState {
   appendEntries(entries: readonly Entry[]): void {
     if (entries.length === 0) return;
     this.log.append(entries);
-    this.durability.append(entries);
+    this.durability.queueAppend(entries);
     const before = this.configurations.latest;
     this.configurations.append(entries);
     this.#reportConfigurationChange(before);
@@ -246,7 +246,7 @@ export class RaftState {
     assert(this.role.kind !== "leader", "a leader never removes entries");
     this.events.push({ kind: "truncated", from, lastIndex: this.log.lastIndex });
     this.log.truncate(from);
-    this.durability.truncate(from);
+    this.durability.queueTruncation(from);
     const before = this.configurations.latest;
     this.configurations.truncate(from);
     this.#reportConfigurationChange(before);
@@ -260,9 +260,9 @@ export class RaftState {
 
   /** Records a newer snapshot of this server's own state, and discards entries up to `through`. */
   compact(snapshot: LogPosition, through: LogIndex): void {
-    this.#snapshot = snapshot;
+    this.#snapshotPosition = snapshot;
     this.log.compact(through);
-    this.durability.compact(snapshot, through);
+    this.durability.queueCompaction(snapshot, through);
     this.configurations.compact(snapshot.index);
     this.events.push({ kind: "compacted", through, snapshotIndex: snapshot.index });
   }
@@ -274,9 +274,9 @@ export class RaftState {
       `snapshot ${snapshot.index} is not after commit index ${this.#commitIndex}`,
     );
     assert(this.role.kind === "follower", `a ${this.role.kind} installs nothing`);
-    this.durability.installSnapshot(snapshot, this.#commitIndex);
+    this.durability.queueSnapshotInstall(snapshot, this.#commitIndex);
     this.log.reset(snapshot);
-    this.#snapshot = snapshot;
+    this.#snapshotPosition = snapshot;
     this.#commitIndex = snapshot.index;
     this.snapshotToInstall = snapshot;
     this.events.push({ kind: "installed", ...snapshot });
@@ -296,11 +296,15 @@ export class RaftState {
 
   /** Sends the reply once the term, the vote and the log up to `logIndex` are durable. */
   replyWhenDurable(rpc: RpcId, reply: Reply, logIndex: LogIndex = 0): void {
-    this.#replyOrWait({ rpc, reply, awaitedWriteSequence: this.durability.writeSequenceCovering(logIndex) });
+    this.#replyOrWait({
+      rpcId: rpc,
+      reply,
+      awaitedWriteSequence: this.durability.sequenceOfWriteCovering(logIndex),
+    });
   }
 
   /** Sends the pending replies that need not wait any longer. */
-  releaseReplies(): void {
+  sendReadyReplies(): void {
     const pending = this.#pendingReplies;
     this.#pendingReplies = [];
     for (const reply of pending) this.#replyOrWait(reply);
@@ -315,10 +319,10 @@ export class RaftState {
    *     pile up.
    */
   #replyOrWait(pending: PendingReply): void {
-    const { rpc, reply, awaitedWriteSequence } = pending;
-    if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpc, this.#rejectionReply(reply));
-    else if (this.durability.isPersisted(awaitedWriteSequence)) this.outgoingReplies.push({ rpc, reply });
-    else if (this.diskFull) this.outgoingReplies.push({ rpc, reply: this.#rejectionReply(reply) });
+    const { rpcId, reply, awaitedWriteSequence } = pending;
+    if (reply.term !== this.#currentTerm) this.replyWhenDurable(rpcId, this.#rejectionReply(reply));
+    else if (this.durability.isPersisted(awaitedWriteSequence)) this.outgoingReplies.push({ rpcId, reply });
+    else if (this.diskFull) this.outgoingReplies.push({ rpcId, reply: this.#rejectionReply(reply) });
     else this.#pendingReplies.push(pending);
   }
 

@@ -39,5 +39,5 @@ export interface RaftStatus {
   /** The log index of the latest configuration, or 0 for the server's initial configuration. */
   readonly configurationIndex: LogIndex;
   /** The server to which this leader is transferring leadership, or null. */
-  readonly transferTo: MemberId | null;
+  readonly leaderTransferTarget: MemberId | null;
 }

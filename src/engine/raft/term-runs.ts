@@ -1,10 +1,10 @@
-import { assert, AssertionError, defined } from "../../base/assert.ts";
+import { assert, AssertionError, requireDefined } from "../../base/assert.ts";
 import { binarySearchFirst } from "../../base/bisect.ts";
 import type { LogIndex, Term } from "./entry.ts";
 import type { LogPosition } from "./snapshot-position.ts";
 
 /** The terms of successive entries. It stores only where each term begins, so its size does not grow with the entries. */
-export class TermRuns {
+export class TermsByLogIndex {
   #base: LogPosition;
   #lastIndex: LogIndex;
   #lastTerm: Term;
@@ -35,10 +35,10 @@ export class TermRuns {
   /** Returns the term at `index`, or null before the base and after the last entry. */
   termAt(index: LogIndex): Term | null {
     if (index < this.#base.index || index > this.#lastIndex) return null;
-    return index >= (this.#termStarts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#earlierTermAt(index);
+    return index >= (this.#termStarts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#searchForTermAt(index);
   }
 
-  #earlierTermAt(index: LogIndex): Term {
+  #searchForTermAt(index: LogIndex): Term {
     const starts = this.#termStarts;
     const later = binarySearchFirst(0, starts.length, (at) => (starts[at]?.index ?? 0) > index);
     return (starts[later - 1] ?? this.#base).term;
@@ -62,7 +62,7 @@ export class TermRuns {
   }
 
   /** Appends the terms of `next`, which must begin right after this object's last entry. */
-  extend(next: TermRuns): void {
+  extend(next: TermsByLogIndex): void {
     const { index, term } = next.base;
     assert(index === this.#lastIndex && term === this.#lastTerm, "the terms follow the last entry");
     this.#termStarts = this.#termStarts.concat(next.#termStarts);
@@ -76,14 +76,14 @@ export class TermRuns {
       from > this.#base.index && from <= this.#lastIndex,
       `cannot truncate ${from} of ${this.#lastIndex}`,
     );
-    this.#lastTerm = defined(this.termAt(from - 1), "an entry within the log");
+    this.#lastTerm = requireDefined(this.termAt(from - 1), "an entry within the log");
     this.#lastIndex = from - 1;
     this.#termStarts = this.#termStarts.filter(({ index }) => index < from);
   }
 
   /** Forgets the entries up to `through`, which becomes the base. */
   compact(through: LogIndex): void {
-    const term = defined(this.termAt(through), `cannot compact ${through} of ${this.#lastIndex}`);
+    const term = requireDefined(this.termAt(through), `cannot compact ${through} of ${this.#lastIndex}`);
     this.#base = { index: through, term };
     this.#termStarts = this.#termStarts.filter(({ index }) => index > through);
   }

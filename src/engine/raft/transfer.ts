@@ -12,15 +12,15 @@
  * leader's disk is full while other members have space (rule P6), if it was removed (rule M4), if it cannot serve
  * requests (rule E13), or if it is shutting down.
  */
-import { memberOf } from "./configuration.ts";
+import { findMemberById } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
 import type { TimeoutNow, TimeoutNowReply } from "./message.ts";
-import { isReachable, othersHaveDiskSpace, rankedTransferTargets } from "./reachability.ts";
+import { isReachable, hasFollowerQuorumWithDiskSpace, rankedSuccessors } from "./reachability.ts";
 import type { LeaderRole, LeaderTransfer } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 /** Why a transfer was refused. */
-export type TransferRefusal =
+export type LeaderTransferRefusal =
   | "unknownMember"
   | "notVoter"
   /** The target is already the leader. */
@@ -36,16 +36,16 @@ export type TransferRefusal =
  * The result of starting a leadership transfer. After "accepted", either `to` becomes the leader or a "transferFailed"
  * event follows.
  */
-export type TransferResult =
+export type LeaderTransferStartResult =
   | { readonly kind: "accepted"; readonly to: MemberId }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
-  | { readonly kind: "refused"; readonly why: TransferRefusal };
+  | { readonly kind: "refused"; readonly why: LeaderTransferRefusal };
 
 /** Starts a leadership transfer to `to`, or to the best successor if that is null. */
-export function transferLeadership(state: RaftState, to: MemberId | null): TransferResult {
+export function transferLeadership(state: RaftState, to: MemberId | null): LeaderTransferStartResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
-  const successor = to ?? leader.transfer?.to ?? rankedTransferTargets(state, leader)[0]?.[0] ?? null;
+  const successor = to ?? leader.transfer?.to ?? rankedSuccessors(state, leader)[0]?.[0] ?? null;
   if (successor === null) return { kind: "refused", why: "noSuccessor" };
   const why = reasonToRefuseTransfer(state, leader, successor);
   if (why !== null) return { kind: "refused", why };
@@ -71,9 +71,13 @@ export function resignLeadership(state: RaftState, how: "transfer" | "stepDown")
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
 
-function reasonToRefuseTransfer(state: RaftState, leader: LeaderRole, to: MemberId): TransferRefusal | null {
+function reasonToRefuseTransfer(
+  state: RaftState,
+  leader: LeaderRole,
+  to: MemberId,
+): LeaderTransferRefusal | null {
   if (to === state.id) return "self";
-  const member = memberOf(state.configurations.latest, to);
+  const member = findMemberById(state.configurations.latest, to);
   if (member === null) return "unknownMember";
   if (!member.voter) return "notVoter";
   if (leader.transfer !== null) return leader.transfer.to === to ? null : "inProgress";
@@ -83,12 +87,12 @@ function reasonToRefuseTransfer(state: RaftState, leader: LeaderRole, to: Member
 
 /** Sends TimeoutNow when the successor is ready for it. Called once per turn. */
 export function continueTransfer(state: RaftState, leader: LeaderRole): void {
-  const removed = isRemoved(state);
+  const removed = isOwnRemovalCommitted(state);
   if (removed && leader.transfer === null && transferLeadership(state, null).kind === "refused") {
     state.stepDown(state.currentTerm, "removed");
   }
   if (leader.transfer === null) return;
-  const transfer = (leader.transfer = withResponsiveTarget(state, leader, leader.transfer));
+  const transfer = (leader.transfer = switchTargetIfUnresponsive(state, leader, leader.transfer));
   const { lastIndex } = state.log;
   const isReady =
     state.commitIndex === lastIndex && leader.progress.get(transfer.to)?.matchIndex === lastIndex;
@@ -101,21 +105,23 @@ export function continueTransfer(state: RaftState, leader: LeaderRole): void {
  * Switches to another successor if the automatically chosen one missed a request. Otherwise writes would stall until
  * the timeout.
  */
-function withResponsiveTarget(
+function switchTargetIfUnresponsive(
   state: RaftState,
   leader: LeaderRole,
   transfer: LeaderTransfer,
 ): LeaderTransfer {
-  if (transfer.isTargetExplicit || leader.progress.get(transfer.to)?.hasMissedRequest !== true)
+  if (transfer.isTargetExplicit || leader.progress.get(transfer.to)?.wasRequestLostSinceLastReply !== true)
     return transfer;
-  const live = rankedTransferTargets(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
+  const live = rankedSuccessors(state, leader).find(
+    ([, { wasRequestLostSinceLastReply }]) => !wasRequestLostSinceLastReply,
+  );
   return live === undefined
     ? transfer
     : { ...transfer, to: live[0], lastTimeoutNow: null, isTimeoutNowDue: true };
 }
 
 /** Returns whether a committed change has removed this server from the cluster. */
-function isRemoved({ configurations, commitIndex, isVoter }: RaftState): boolean {
+function isOwnRemovalCommitted({ configurations, commitIndex, isVoter }: RaftState): boolean {
   return !isVoter && configurations.latestIndex <= commitIndex;
 }
 
@@ -132,7 +138,7 @@ function sendTimeoutNow(state: RaftState, transfer: LeaderTransfer): void {
 export function tickTransfer(state: RaftState, leader: LeaderRole): void {
   const { transfer } = leader;
   if (transfer === null) {
-    if (state.diskFull && othersHaveDiskSpace(state, leader)) transferLeadership(state, null);
+    if (state.diskFull && hasFollowerQuorumWithDiskSpace(state, leader)) transferLeadership(state, null);
   } else if (state.nowTick - transfer.startTick >= state.options.electionTimeoutMaxTicks) {
     abortTransfer(state, leader, transfer);
   }
@@ -144,7 +150,7 @@ export function handleTimeoutNowReply(
   request: TimeoutNow,
   reply: TimeoutNowReply,
 ): void {
-  const progress = state.progressUnlessDeposed(from, request.term, reply.term);
+  const progress = state.getProgressOrStepDown(from, request.term, reply.term);
   const { role } = state;
   if (progress === null || role.kind !== "leader" || reply.success) return;
   if (role.transfer?.lastTimeoutNow === request) abortTransfer(state, role, role.transfer);
@@ -157,8 +163,8 @@ export function handleTimeoutNowReply(
 function abortTransfer(state: RaftState, leader: LeaderRole, { to }: LeaderTransfer): void {
   leader.transfer = null;
   state.events.push({ kind: "transferFailed", term: state.currentTerm, to });
-  if (isRemoved(state)) state.stepDown(state.currentTerm, "removed");
-  else if (state.diskFull && othersHaveDiskSpace(state, leader)) {
+  if (isOwnRemovalCommitted(state)) state.stepDown(state.currentTerm, "removed");
+  else if (state.diskFull && hasFollowerQuorumWithDiskSpace(state, leader)) {
     state.stepDown(state.currentTerm, "diskFull");
   } else if (state.hasRecentlyResigned) state.stepDown(state.currentTerm, "gaveWay");
 }

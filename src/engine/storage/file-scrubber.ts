@@ -12,7 +12,7 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import type { DiskLog } from "./log/disk-log.ts";
 import { hasIntactHeader, MAX_LOG_HEADER_BYTES, type LogFile } from "./log/log-file.ts";
-import { saveDamagedCopyUnsynced } from "./rebuild/damaged-files.ts";
+import { copyDamagedFileWithoutSync } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
 import { ChecksumVerifier } from "./values/segment-reading.ts";
@@ -33,7 +33,7 @@ interface DamagedFile {
 }
 
 /** A file that is checked as a whole, and rewritten from memory if it is damaged. */
-export interface RewritableFile {
+export interface FileRepairableFromMemory {
   readonly path: string;
   readonly isDamaged: () => Promise<boolean>;
   /** Rewrites the file from memory. Resolves to whether the write succeeded. */
@@ -42,7 +42,7 @@ export interface RewritableFile {
 
 interface FileAwaitingRepair extends DamagedFile {
   /** Returns the index up to which the log must be compacted, so that the damaged file is no longer used. */
-  readonly requiredCompactionIndex: () => LogIndex;
+  readonly compactionIndexForRepair: () => LogIndex;
   readonly isReplaced: () => boolean;
 }
 
@@ -50,17 +50,17 @@ export interface ScrubberDependencies {
   readonly fs: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
-  readonly log: DiskLog;
+  readonly diskLog: DiskLog;
   readonly endMark: EndMark;
   /** Returns the file of the snapshot in use. */
-  readonly checkpoint: () => StreamedFile | null;
+  readonly currentCheckpointFile: () => StreamedFile | null;
 }
 
 export class FileScrubber {
   /** Called once for each damaged file, after a copy of the file has been set aside. */
   onDamage: (file: DamagedFile) => void = () => {};
   readonly #dependencies: ScrubberDependencies;
-  readonly #rewritableFiles: RewritableFile[] = [];
+  readonly #filesRepairableFromMemory: FileRepairableFromMemory[] = [];
   #damagedFiles: readonly FileAwaitingRepair[] = [];
   /** The writes in progress that save a copy of a damaged file, by the damaged file's path. */
   readonly #damagedCopiesBeingSaved = new Map<string, Promise<void>>();
@@ -68,7 +68,7 @@ export class FileScrubber {
 
   constructor(files: ScrubberDependencies) {
     this.#dependencies = files;
-    files.log.onDamage = (logFile) => this.#reportLogDamage(logFile);
+    files.diskLog.onDamage = (logFile) => this.#reportLogDamage(logFile);
   }
 
   get hasDamage(): boolean {
@@ -79,8 +79,8 @@ export class FileScrubber {
     return this.#damagedFiles.some(({ kind, isReplaced }) => kind === "checkpoint" && !isReplaced());
   }
 
-  addRewritableFile(file: RewritableFile): void {
-    this.#rewritableFiles.push(file);
+  addFileRepairableFromMemory(file: FileRepairableFromMemory): void {
+    this.#filesRepairableFromMemory.push(file);
   }
 
   /**
@@ -100,11 +100,11 @@ export class FileScrubber {
    */
   compactionIndexForRepair(index: LogIndex): LogIndex | null {
     const needed = this.#damagedFiles.filter(
-      (each) => !each.isReplaced() && each.requiredCompactionIndex() <= index,
+      (each) => !each.isReplaced() && each.compactionIndexForRepair() <= index,
     );
     return needed.length === 0
       ? null
-      : Math.max(...needed.map(({ requiredCompactionIndex }) => requiredCompactionIndex()));
+      : Math.max(...needed.map(({ compactionIndexForRepair }) => compactionIndexForRepair()));
   }
 
   /** Returns the damaged files that have been replaced, and stops tracking them. */
@@ -116,17 +116,17 @@ export class FileScrubber {
 
   /** Records that a checkpoint is damaged. Public, because other readers of the file can find damage too. */
   reportCheckpointDamage(path: string): Promise<void> {
-    const isReplaced = (): boolean => this.#dependencies.checkpoint()?.path !== path;
-    return this.#reportDamage({ kind: "checkpoint", path, requiredCompactionIndex: () => 0, isReplaced });
+    const isReplaced = (): boolean => this.#dependencies.currentCheckpointFile()?.path !== path;
+    return this.#reportDamage({ kind: "checkpoint", path, compactionIndexForRepair: () => 0, isReplaced });
   }
 
   #reportLogDamage(logFile: LogFile): Promise<void> {
-    const { directory, log } = this.#dependencies;
+    const { directory, diskLog } = this.#dependencies;
     return this.#reportDamage({
       kind: "log",
       path: `${directory}/${logFile.name}`,
-      requiredCompactionIndex: () => logFile.terms.lastIndex,
-      isReplaced: () => !log.logFiles.includes(logFile),
+      compactionIndexForRepair: () => logFile.terms.lastIndex,
+      isReplaced: () => !diskLog.logFiles.includes(logFile),
     });
   }
 
@@ -142,7 +142,7 @@ export class FileScrubber {
   }
 
   async #saveDamagedCopy(damage: FileAwaitingRepair): Promise<void> {
-    await saveDamagedCopyUnsynced(this.#dependencies.fs, this.#dependencies.directory, damage.path);
+    await copyDamagedFileWithoutSync(this.#dependencies.fs, this.#dependencies.directory, damage.path);
     this.onDamage(damage);
   }
 
@@ -150,7 +150,7 @@ export class FileScrubber {
   async *#checkAll(): AsyncGenerator<void> {
     await this.#checkStateFile();
     this.#dependencies.endMark.rewrite();
-    for (const file of this.#rewritableFiles) await this.#checkRewritableFile(file);
+    for (const file of this.#filesRepairableFromMemory) await this.#checkAndRepairFromMemory(file);
     let unpausedBytes = 0;
     for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of chunks) {
@@ -175,15 +175,15 @@ export class FileScrubber {
     });
     const isReplaced = (): boolean => stateFile.current !== current;
     if (!isIntact)
-      await this.#reportDamage({ kind: "state", path, requiredCompactionIndex: () => 0, isReplaced });
+      await this.#reportDamage({ kind: "state", path, compactionIndexForRepair: () => 0, isReplaced });
   }
 
-  async #checkRewritableFile({ path, isDamaged, rewrite }: RewritableFile): Promise<void> {
+  async #checkAndRepairFromMemory({ path, isDamaged, rewrite }: FileRepairableFromMemory): Promise<void> {
     if (!(await isDamaged())) return;
     const damage: FileAwaitingRepair = {
       kind: "state",
       path,
-      requiredCompactionIndex: () => 0,
+      compactionIndexForRepair: () => 0,
       isReplaced: () => true,
     };
     await this.#saveDamagedCopy(damage);
@@ -192,7 +192,7 @@ export class FileScrubber {
 
   /** Verifies the checkpoint's checksum. Yields the size of each chunk read. */
   async *#checkCheckpoint(): AsyncGenerator<number> {
-    const checkpoint = this.#dependencies.checkpoint();
+    const checkpoint = this.#dependencies.currentCheckpointFile();
     if (checkpoint === null) return;
     const { path, sizeAndChecksum } = checkpoint;
     for (const check = new ChecksumVerifier(path, sizeAndChecksum); check.remainingBytes > 0;) {
@@ -210,16 +210,16 @@ export class FileScrubber {
 
   /** Reads all log files, and yields the size of each chunk. `log.read` reports unreadable entries through `log.onDamage`. */
   async *#checkLog(): AsyncGenerator<number> {
-    const { directory, log } = this.#dependencies;
-    const { logFiles, lastIndex } = log;
+    const { directory, diskLog } = this.#dependencies;
+    const { logFiles, lastIndex } = diskLog;
     for (const logFile of logFiles) {
       const { name, firstIndex, entryOffsets } = logFile;
       if (!(await this.#isRangeIntact(`${directory}/${name}`, 0, MAX_LOG_HEADER_BYTES, hasIntactHeader)))
-        await log.markDamaged(logFile);
-      for (let from = firstIndex; log.logFiles.includes(logFile);) {
-        const through = Math.min(lastIndex, logFile.terms.lastIndex, log.writtenIndex);
+        await diskLog.markDamaged(logFile);
+      for (let from = firstIndex; diskLog.logFiles.includes(logFile);) {
+        const through = Math.min(lastIndex, logFile.terms.lastIndex, diskLog.writtenIndex);
         if (from > through) break;
-        const read = await log.read(from, {
+        const read = await diskLog.read(from, {
           through,
           maxEntries: MAX_ENTRIES_PER_CHUNK,
           maxBytes: CHUNK_BYTES,

@@ -23,7 +23,7 @@ export interface InheritedEtcdIds {
   readonly keptMembers: readonly { readonly id: MemberId; readonly etcdId: string }[];
 }
 
-export interface ClusterIds {
+export interface ClusterIdSettings {
   readonly clusterId: string;
   /** The settings for 64-bit, etcd-style member ids. If absent or null, a member's id in etcd's API is its server id plus one. */
   readonly longIds?: InheritedEtcdIds | null | undefined;
@@ -35,22 +35,22 @@ export const NO_INHERITED_ETCD_IDS: InheritedEtcdIds = { keptCluster: "", keptMe
  * Set in every hashed member id, so that the id has all 16 hexadecimal digits. It then cannot equal a `legacyMemberId`,
  * or be a substring of another id.
  */
-const HASHED_MEMBER_ID_BIT = 1n << 60n;
+const BIT_SET_IN_HASHED_MEMBER_IDS = 1n << 60n;
 
 export function legacyMemberId(id: MemberId): bigint {
   return BigInt(id + 1);
 }
 
-export function etcdMemberIdOf({ clusterId, longIds }: ClusterIds, id: MemberId): bigint {
+export function etcdMemberIdOf({ clusterId, longIds }: ClusterIdSettings, id: MemberId): bigint {
   if (!longIds) return legacyMemberId(id);
   const kept = longIds.keptMembers.find((member) => member.id === id);
   return kept === undefined
-    ? hash64(`${clusterId} member ${id}`) | HASHED_MEMBER_ID_BIT
+    ? hash64(`${clusterId} member ${id}`) | BIT_SET_IN_HASHED_MEMBER_IDS
     : BigInt(`0x${kept.etcdId}`);
 }
 
 /** Returns a member's id as etcdctl and etcd's metrics print it. */
-export function hexMemberIdOf(cluster: ClusterIds, id: MemberId): string {
+export function hexMemberIdOf(cluster: ClusterIdSettings, id: MemberId): string {
   return etcdMemberIdOf(cluster, id).toString(16);
 }
 
@@ -58,8 +58,8 @@ export function hexMemberIdOf(cluster: ClusterIds, id: MemberId): string {
  * Returns the server id for a member id of etcd's API, which may also be given as the server id plus one. Returns null
  * if none of `servers` matches.
  */
-export function serverIdOf(
-  cluster: ClusterIds,
+export function serverIdForEtcdMemberId(
+  cluster: ClusterIdSettings,
   servers: readonly MemberId[],
   memberId: bigint,
 ): MemberId | null {
@@ -71,20 +71,20 @@ export function serverIdOf(
 }
 
 /** Returns `cluster_id` of response headers. */
-export function etcdClusterIdOf({ clusterId, longIds }: ClusterIds): bigint {
+export function etcdClusterIdOf({ clusterId, longIds }: ClusterIdSettings): bigint {
   return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hash64(clusterId) | 1n;
 }
 
 /** Returns the `longIds` field, if any, to spread into the identity of a joining server. */
-export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): {
+export function longIdsField({ longIds }: Pick<ClusterIdSettings, "longIds">): {
   readonly longIds?: InheritedEtcdIds;
 } {
   return longIds ? { longIds } : {};
 }
 
 /** Returns the ids after --force-new-cluster. As in etcd, `survivor` keeps its member id. Later members get new ones. */
-export function idsAfterForcedCluster(
-  former: ClusterIds,
+export function etcdIdsAfterForceNewCluster(
+  former: ClusterIdSettings,
   survivor: MemberId,
 ): { readonly longIds?: InheritedEtcdIds } {
   const keptMembers = [{ id: survivor, etcdId: hexMemberIdOf(former, survivor) }];

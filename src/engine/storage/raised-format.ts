@@ -6,22 +6,22 @@
  * raised
  * before the entry with the new version is appended, and lowered again if a leader replaces that entry.
  */
-import { FIRST_CLUSTER_VERSION, MAX_SUPPORTED_VERSION } from "../kv/cluster-version.ts";
+import { FIRST_CLUSTER_VERSION, MAX_SUPPORTED_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-codec.ts";
 import type { Entry, LogIndex } from "../raft/entry.ts";
 import { CLUSTER_V1_FILE_FORMAT } from "./server-files.ts";
 
 /** The log indexes at which the cluster version was raised, one for each version above the first. */
-export type VersionRaiseIndexes = readonly LogIndex[];
+export type ClusterUpgradeIndexes = readonly LogIndex[];
 
-export function fileFormatForVersion(version: number): number {
+export function fileFormatForClusterVersion(version: number): number {
   return CLUSTER_V1_FILE_FORMAT + version - FIRST_CLUSTER_VERSION;
 }
 
-export const NEWEST_FILE_FORMAT = fileFormatForVersion(MAX_SUPPORTED_VERSION);
+export const NEWEST_FILE_FORMAT = fileFormatForClusterVersion(MAX_SUPPORTED_CLUSTER_VERSION);
 
 /** Returns the cluster version after the entry at `index`. */
-export function clusterVersionAt(raisedAt: VersionRaiseIndexes = [], index: LogIndex = Infinity): number {
+export function clusterVersionAt(raisedAt: ClusterUpgradeIndexes = [], index: LogIndex = Infinity): number {
   return FIRST_CLUSTER_VERSION + raisedAt.filter((at) => at <= index).length;
 }
 
@@ -29,12 +29,12 @@ export function clusterVersionAt(raisedAt: VersionRaiseIndexes = [], index: LogI
  * Records that the entry or snapshot at `index` has cluster version `version`. Returns `before` with `index` appended
  * once for each version gained.
  */
-export function withVersionRaise(
+export function withClusterUpgradeAt(
   version: number,
   index: LogIndex,
-  before?: VersionRaiseIndexes,
-): VersionRaiseIndexes | undefined {
-  const steps = Math.min(version, MAX_SUPPORTED_VERSION) - clusterVersionAt(before);
+  before?: ClusterUpgradeIndexes,
+): ClusterUpgradeIndexes | undefined {
+  const steps = Math.min(version, MAX_SUPPORTED_CLUSTER_VERSION) - clusterVersionAt(before);
   return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;
 }
 
@@ -42,22 +42,22 @@ export function withVersionRaise(
  * Returns `raisedAt` as it will be after `entries` are written to the log. The entries may raise the cluster version,
  * or overwrite an entry that raised it. Returns the same array if nothing changes.
  */
-export function versionRaisesAfterAppend(
-  raisedAt: VersionRaiseIndexes | undefined,
+export function clusterUpgradeIndexesAfterAppend(
+  raisedAt: ClusterUpgradeIndexes | undefined,
   entries: readonly Entry[],
-): VersionRaiseIndexes | undefined {
+): ClusterUpgradeIndexes | undefined {
   const first = entries[0]?.index ?? Infinity;
   let after = raisedAt;
   if (after !== undefined && (after.at(-1) ?? 0) >= first) {
     const kept = after.filter((at) => at < first);
     after = kept.length === 0 ? undefined : kept;
   }
-  if (clusterVersionAt(after) >= MAX_SUPPORTED_VERSION) return after;
+  if (clusterVersionAt(after) >= MAX_SUPPORTED_CLUSTER_VERSION) return after;
   for (const { index, payload } of entries) {
     if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);
     if (command.kind === "clusterInfo" && command.change.kind === "version")
-      after = withVersionRaise(command.change.version, index, after);
+      after = withClusterUpgradeAt(command.change.version, index, after);
   }
   return after;
 }

@@ -1,19 +1,19 @@
-import { assert, defined, unreachable } from "../../base/assert.ts";
+import { assert, requireDefined, unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { EntryLimits, FetchedEntries, LogWrite, PendingDiskWrites } from "../raft/batch.ts";
+import type { LogReadLimits, FetchedEntries, LogWrite, PendingDiskWrites } from "../raft/batch.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import { type LogPosition, isLessUpToDate } from "../raft/snapshot-position.ts";
 import type { CommitIndexFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
-import type { SyncReferencedFiles } from "./fs/durable-files.ts";
+import type { SyncReferencedFilesCallback } from "./fs/durable-files.ts";
 import type { FileSystem, FileLock } from "./fs/file-system.ts";
-import { versionRaisesAfterAppend, withVersionRaise, clusterVersionAt } from "./raised-format.ts";
+import { clusterUpgradeIndexesAfterAppend, withClusterUpgradeAt, clusterVersionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
-import { openFilePart } from "./values/segment-reading.ts";
+import { openFileFromOffset } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
-import { draftSnapshotName, incomingSnapshotName, snapshotName } from "./server-files.ts";
+import { temporarySnapshotName, incomingSnapshotName, snapshotName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
 import {
   snapshotInfoOf,
@@ -23,19 +23,19 @@ import {
   type SnapshotSource,
 } from "./snapshot/snapshot-stream.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
-import type { ServerState, StateFile } from "./state-file.ts";
+import type { StateFileContent, StateFile } from "./state-file.ts";
 import type { SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from "./storage.ts";
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../kv/store/value-segment.ts";
 import type { EndMark } from "./log/end-mark.ts";
-import type { SpareCopyFinder } from "./rebuild/spare-copies.ts";
-import type { ValueIdentity, CopyLookupResult } from "../kv/damaged-values.ts";
+import type { IntactValueFinder } from "./rebuild/spare-copies.ts";
+import type { ValueIdentity, IntactCopyLookupResult } from "../kv/damaged-values.ts";
 import { renameOver } from "./fs/removal.ts";
 import { ReadBackVerifier } from "./retention/read-back.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
-const PERSISTS_PER_FILE_CHECK = 16;
+const PERSISTS_PER_FILE_EXISTS_CHECK = 16;
 
 /** A complete snapshot. */
 interface Snapshot {
@@ -55,20 +55,20 @@ interface FinishedSnapshot extends Snapshot {
 export interface StorageDependencies {
   readonly fs: FileSystem;
   /** The file system for writes that wait while the disk is full (retrying-file-system.ts). */
-  readonly retryingFs: FileSystem;
+  readonly fsWaitingForDiskSpace: FileSystem;
   /** The file system for writes that must not use the disk reserve. */
-  readonly fsWithoutReserve: FileSystem;
+  readonly fsNotUsingDiskReserve: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
-  readonly log: DiskLog;
+  readonly diskLog: DiskLog;
   readonly endMark: EndMark;
-  readonly spareCopyFinder: SpareCopyFinder;
+  readonly intactValueFinder: IntactValueFinder;
   readonly commitIndexFiles: CommitIndexFiles;
   /** The snapshot in use. */
   readonly snapshot: SnapshotContent | null;
   readonly valueFiles: ValueFiles;
   readonly replacedFiles: ReplacedFiles;
-  readonly lock: FileLock;
+  readonly dataDirectoryLock: FileLock;
 }
 
 /**
@@ -92,20 +92,21 @@ export class RunningStorage implements Storage {
   constructor({ snapshot, ...parts }: StorageDependencies) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
     this.#dependencies = parts;
-    const onError = (path: string, error: unknown): boolean => parts.valueFiles.tryHandleDamage(path, error);
+    const onError = (path: string, error: unknown): boolean =>
+      parts.valueFiles.markForRepairIfDamaged(path, error);
     this.#segmentScrubber = new Scrubber(parts.fs, onError);
     this.#readBackVerifier = new ReadBackVerifier(parts.fs, onError);
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
       ...parts,
-      fs: parts.fsWithoutReserve,
-      checkpoint: () =>
+      fs: parts.fsNotUsingDiskReserve,
+      currentCheckpointFile: () =>
         this.#snapshot && {
           path: `${parts.directory}/${this.#snapshot.name}`,
           sizeAndChecksum: this.#snapshot.fileSizeAndChecksum,
         },
     });
-    this.fileScrubber.addRewritableFile(parts.commitIndexFiles.commitHintFile);
+    this.fileScrubber.addFileRepairableFromMemory(parts.commitIndexFiles.commitHintFile);
   }
 
   get snapshotInfo(): SnapshotInfo | null {
@@ -120,31 +121,31 @@ export class RunningStorage implements Storage {
   }
 
   get logBytes(): number {
-    return this.#dependencies.log.byteLength;
+    return this.#dependencies.diskLog.byteLength;
   }
 
   get replacedFiles(): ReplacedFiles {
     return this.#dependencies.replacedFiles;
   }
 
-  firstIndexWithinBytes(index: LogIndex, maxBytes: number): LogIndex {
-    return this.#dependencies.log.firstIndexWithinBytes(index, maxBytes);
+  oldestIndexWithinBytesOf(index: LogIndex, maxBytes: number): LogIndex {
+    return this.#dependencies.diskLog.oldestIndexWithinBytesOf(index, maxBytes);
   }
 
-  readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
-    return this.#dependencies.log.read(from, limits);
+  readLog(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null> {
+    return this.#dependencies.diskLog.read(from, limits);
   }
 
-  spill(segments: SegmentSet): Promise<void> {
-    return this.#dependencies.valueFiles.spill(segments);
+  writeBufferedSegmentData(segments: SegmentSet): Promise<void> {
+    return this.#dependencies.valueFiles.writeBufferedSegmentData(segments);
   }
 
-  writeBack(minBytes: number): Promise<void> {
-    return this.#dependencies.valueFiles.writeBack(minBytes);
+  flushDirtySegmentPages(minBytes: number): Promise<void> {
+    return this.#dependencies.valueFiles.flushDirtySegmentPages(minBytes);
   }
 
-  lookUpCopyOfDamagedValue(name: ValueIdentity): CopyLookupResult {
-    return this.#dependencies.spareCopyFinder.getCachedOrStartSearch(name);
+  lookUpCopyOfDamagedValue(name: ValueIdentity): IntactCopyLookupResult {
+    return this.#dependencies.intactValueFinder.getCachedOrStartSearch(name);
   }
 
   async scrubNextChunk(): Promise<boolean> {
@@ -158,11 +159,13 @@ export class RunningStorage implements Storage {
     return this.#dependencies.valueFiles.hasDamage;
   }
 
-  async verifyNextWrittenChunk(): Promise<LogIndex | null> {
+  async continueVerifyingCheckpoint(): Promise<LogIndex | null> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return 0;
     const release = this.#dependencies.valueFiles.retainSegments(snapshot.segmentNumbers);
-    const isDone = await this.#readBackVerifier.verifyStep(this.#segmentFilesOf(snapshot)).finally(release);
+    const isDone = await this.#readBackVerifier
+      .continueVerifying(this.#segmentFilesOf(snapshot))
+      .finally(release);
     return isDone ? snapshot.info.position.index : null;
   }
 
@@ -171,9 +174,9 @@ export class RunningStorage implements Storage {
     this.#isPersisting = true;
     if (hardState !== null) await this.#saveHardState(hardState);
     for (const write of writes) await this.#applyLogWrite(write);
-    const { log, endMark } = this.#dependencies;
-    await log.sync();
-    endMark.advance({ index: log.lastIndex, term: log.lastTerm });
+    const { diskLog, endMark } = this.#dependencies;
+    await diskLog.sync();
+    endMark.advance({ index: diskLog.lastIndex, term: diskLog.lastTerm });
     this.#spotCheckFilesExist();
     this.#isPersisting = false;
   }
@@ -193,7 +196,7 @@ export class RunningStorage implements Storage {
   async prepareSnapshot(position: LogPosition, configuration: Configuration): Promise<SnapshotWriter> {
     const { fs, directory, stateFile, valueFiles } = this.#dependencies;
     const { clusterId } = stateFile.current.identity;
-    const path = `${directory}/${draftSnapshotName(position.index)}`;
+    const path = `${directory}/${temporarySnapshotName(position.index)}`;
     const version = clusterVersionAt(stateFile.current.raisedAt, position.index);
     const writer = await SnapshotFileWriter.create(fs, path, {
       clusterId,
@@ -238,7 +241,7 @@ export class RunningStorage implements Storage {
   async openSnapshot(): Promise<SnapshotSource | null> {
     for (let snapshot = this.#snapshot; snapshot !== null; snapshot = this.#snapshot) {
       try {
-        return await this.#openStream(snapshot, `${this.#dependencies.directory}/${snapshot.name}`);
+        return await this.#openSnapshotStream(snapshot, `${this.#dependencies.directory}/${snapshot.name}`);
       } catch (error) {
         // Retry only if a newer snapshot has replaced this one meanwhile.
         if (this.#snapshot === snapshot) throw error;
@@ -255,14 +258,14 @@ export class RunningStorage implements Storage {
     const renamed = `${directory}/${snapshotName(prepared.info.position.index, this.#snapshot?.name)}`;
     const path = fs.exists(prepared.path) ? prepared.path : renamed;
     try {
-      return await this.#openStream(prepared, path);
+      return await this.#openSnapshotStream(prepared, path);
     } catch (error) {
       if (fs.exists(path)) throw error;
       return null;
     }
   }
 
-  async #openStream(snapshot: Snapshot, path: string): Promise<SnapshotSource> {
+  async #openSnapshotStream(snapshot: Snapshot, path: string): Promise<SnapshotSource> {
     const { fs, valueFiles } = this.#dependencies;
     const release = valueFiles.retainSegments(snapshot.segmentNumbers);
     try {
@@ -273,10 +276,10 @@ export class RunningStorage implements Storage {
       return new SnapshotStream(
         fs,
         snapshot.info,
-        await openFilePart(fs, path, 0),
+        await openFileFromOffset(fs, path, 0),
         files,
         release,
-        (file, error) => void valueFiles.tryHandleDamage(file, error),
+        (file, error) => void valueFiles.markForRepairIfDamaged(file, error),
         () => this.fileScrubber.reportCheckpointDamage(path),
       );
     } catch (error) {
@@ -293,12 +296,12 @@ export class RunningStorage implements Storage {
   }
 
   #closeFilesAndUnlock(): Promise<void> {
-    const { log, replacedFiles, endMark, lock } = this.#dependencies;
-    return log
+    const { diskLog, replacedFiles, endMark, dataDirectoryLock } = this.#dependencies;
+    return diskLog
       .close()
       .finally(() => replacedFiles.close())
       .finally(() => endMark.close())
-      .finally(() => lock.release());
+      .finally(() => dataDirectoryLock.release());
   }
 
   #segmentFilesOf({ segments, segmentNumbers }: Snapshot): readonly StreamedFile[] {
@@ -324,19 +327,19 @@ export class RunningStorage implements Storage {
   async #applyLogWrite(write: LogWrite): Promise<void> {
     switch (write.kind) {
       case "append": {
-        const { log, stateFile } = this.#dependencies;
-        const raisedAt = versionRaisesAfterAppend(stateFile.current.raisedAt, write.entries);
+        const { diskLog, stateFile } = this.#dependencies;
+        const raisedAt = clusterUpgradeIndexesAfterAppend(stateFile.current.raisedAt, write.entries);
         if (raisedAt !== stateFile.current.raisedAt) await stateFile.save({ raisedAt });
-        await log.append(write.entries);
+        await diskLog.append(write.entries);
         assert(
-          log.lastTerm <= stateFile.current.hardState.currentTerm,
+          diskLog.lastTerm <= stateFile.current.hardState.currentTerm,
           "currentTerm is saved before its entries",
         );
         return;
       }
       case "truncate":
-        await this.#dependencies.endMark.moveBackTo(this.#dependencies.log.positionBefore(write.from));
-        return this.#dependencies.log.truncate(write.from);
+        await this.#dependencies.endMark.moveBackTo(this.#dependencies.diskLog.positionBefore(write.from));
+        return this.#dependencies.diskLog.truncate(write.from);
       case "compact":
         return this.#compact(write.snapshot, write.through);
       case "install":
@@ -347,12 +350,12 @@ export class RunningStorage implements Storage {
   }
 
   async #compact(snapshot: LogPosition, through: LogIndex): Promise<void> {
-    const { log, stateFile } = this.#dependencies;
+    const { diskLog, stateFile } = this.#dependencies;
     assert(through <= snapshot.index, "the snapshot covers the entries that are removed");
-    assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
+    assert(snapshot.index <= diskLog.lastIndex, "the log has the last entry that the snapshot covers");
     // Sync first, because recovery treats a log that ends before its snapshot as damaged.
-    await log.sync();
-    await log.compact(through, (names) =>
+    await diskLog.sync();
+    await diskLog.compact(through, (names) =>
       this.#activateSnapshot(this.#preparedSnapshot, snapshot, (named, syncName) =>
         stateFile.save({ ...named, log: names }, syncName),
       ),
@@ -360,22 +363,24 @@ export class RunningStorage implements Storage {
   }
 
   async #installSnapshot(snapshot: LogPosition): Promise<void> {
-    const { log, stateFile } = this.#dependencies;
-    const { content, segmentNumbers, path, releaseSegments, clusterVersion } = defined(
+    const { diskLog, stateFile } = this.#dependencies;
+    const { content, segmentNumbers, path, releaseSegments, clusterVersion } = requireDefined(
       this.#incomingSnapshot,
       "a snapshot was received",
     );
-    const raisedAt = withVersionRaise(clusterVersion, snapshot.index);
+    const raisedAt = withClusterUpgradeAt(clusterVersion, snapshot.index);
     this.#incomingSnapshot = null;
     // The snapshot replaces a conflicting log, which may extend beyond it. In that case, first move the log's recorded
     // end back to the snapshot, so that a restart does not report the discarded entries as lost.
-    if (isLessUpToDate(snapshot, { index: log.lastIndex, term: log.lastTerm }))
+    if (isLessUpToDate(snapshot, { index: diskLog.lastIndex, term: diskLog.lastTerm }))
       await this.#dependencies.endMark.moveBackTo(snapshot);
     const received = { ...snapshotOf(content, segmentNumbers), path, release: releaseSegments };
     await this.#activateSnapshot(received, snapshot, (named, syncName) =>
-      log.resetToSnapshot(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
+      diskLog.resetToSnapshot(snapshot, (names) =>
+        stateFile.save({ ...named, log: names, raisedAt }, syncName),
+      ),
     );
-    this.#dependencies.spareCopyFinder.clearCachedMisses();
+    this.#dependencies.intactValueFinder.clearCachedMisses();
   }
 
   /**
@@ -385,10 +390,16 @@ export class RunningStorage implements Storage {
   async #activateSnapshot(
     finished: FinishedSnapshot | null,
     position: LogPosition,
-    save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncReferencedFiles) => Promise<void>,
+    save: (
+      named: Pick<StateFileContent, "snapshot" | "segments">,
+      syncName: SyncReferencedFilesCallback,
+    ) => Promise<void>,
   ): Promise<void> {
-    const { retryingFs, directory, valueFiles, replacedFiles } = this.#dependencies;
-    const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
+    const { fsWaitingForDiskSpace, directory, valueFiles, replacedFiles } = this.#dependencies;
+    const { path, release, ...snapshot } = requireDefined(
+      finished,
+      "a snapshot is finished before it is used",
+    );
     const { info, segments, segmentNumbers } = snapshot;
     assert(
       info.position.index === position.index && info.position.term === position.term,
@@ -400,12 +411,12 @@ export class RunningStorage implements Storage {
       "a snapshot is not older than the one before it",
     );
     const name = snapshotName(position.index, previous?.name);
-    await renameOver(retryingFs, path, `${directory}/${name}`, "neverUsed");
-    const syncName: SyncReferencedFiles = () => retryingFs.syncDirectory(directory);
+    await renameOver(fsWaitingForDiskSpace, path, `${directory}/${name}`, "neverUsed");
+    const syncName: SyncReferencedFilesCallback = () => fsWaitingForDiskSpace.syncDirectory(directory);
     await save({ snapshot: name, segments: segments === null ? undefined : segmentNumbers }, syncName);
     this.#snapshot = { ...snapshot, name };
     if (this.#preparedSnapshot === finished) this.#preparedSnapshot = null;
-    valueFiles.setSegmentsInStateFile(segmentNumbers);
+    valueFiles.noteSegmentsListedInStateFile(segmentNumbers);
     // Delete unused segments in the background, so that log writes do not wait. A failed deletion is retried at the
     // next cleanup.
     void release().catch(() => {});
@@ -420,11 +431,11 @@ export class RunningStorage implements Storage {
    */
   #spotCheckFilesExist(): void {
     this.#persistCount += 1;
-    if (this.#persistCount % PERSISTS_PER_FILE_CHECK !== 0) return;
+    if (this.#persistCount % PERSISTS_PER_FILE_EXISTS_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#dependencies;
     const { snapshot, log } = stateFile.current;
     const names = snapshot === null ? log : [snapshot, ...log];
-    const name = names[(this.#persistCount / PERSISTS_PER_FILE_CHECK) % (names.length + 1)];
+    const name = names[(this.#persistCount / PERSISTS_PER_FILE_EXISTS_CHECK) % (names.length + 1)];
     const path = name === undefined ? stateFile.path : `${directory}/${name}`;
     if (!fs.exists(path)) {
       throw new RaftKvError("io", `${path} was deleted or moved while the server was running`);
@@ -438,7 +449,7 @@ function snapshotOf(
 ): Snapshot {
   return {
     info,
-    fileSizeAndChecksum: fileSizeAndChecksum,
+    fileSizeAndChecksum,
     segments: segmentList?.segments ?? null,
     segmentNumbers: numbers,
   };

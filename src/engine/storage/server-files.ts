@@ -94,13 +94,13 @@ export const DAMAGE_MARKER_FILE = "damage-found";
  * An empty file that marks this directory as belonging to an earlier incarnation of the member. At its next start, the
  * member rejoins the cluster instead of using these files.
  */
-export const RETIRED_MARKER_FILE = "retired";
+export const EARLIER_INCARNATION_MARKER_FILE = "retired";
 
 /**
  * An empty marker file, which records that another cluster lists a member at this member's address
  * (server/lifecycle/facts/callers.ts).
  */
-export const LISTED_BY_OTHER_CLUSTER_FILE = "claimed";
+export const ADDRESS_CONFLICT_MARKER_FILE = "claimed";
 
 /** The file that records how far the log was synced (log/end-mark.ts). */
 export const END_MARK_FILE = "synced-end";
@@ -108,12 +108,12 @@ export const END_MARK_FILE = "synced-end";
 /** The unsynced copy of the state file (state-file.ts). */
 export const STATE_COPY_FILE = "state-copy.json";
 
-export function isDamageMarkerOrCopy(name: string): boolean {
+export function isDamageMarkerOrDamagedCopy(name: string): boolean {
   return name === DAMAGE_MARKER_FILE || DAMAGED_COPY_PATTERN.test(name);
 }
 
 /** Returns the name of the numbered directory for files that are set aside. */
-export function setAsideDirectoryName(number: number): string {
+export function nameOfSetAsideDirectory(number: number): string {
   return `set-aside-${number}`;
 }
 
@@ -132,7 +132,7 @@ export function isSegmentFile(name: string): boolean {
 }
 
 /** Returns the temporary file name of a snapshot that the server is still writing. */
-export function draftSnapshotName(index: LogIndex): string {
+export function temporarySnapshotName(index: LogIndex): string {
   return temporaryPath(snapshotName(index));
 }
 
@@ -142,7 +142,7 @@ export function incomingSnapshotName(index: LogIndex): string {
 }
 
 /** The file with the last known addresses of the other members (server/peer-hint.ts). */
-export const PEER_HINT_FILE = "peer-hint";
+export const LAST_KNOWN_PEERS_FILE = "peer-hint";
 
 /**
  * The files that record the member's past events and metrics (api/journal/record-file.ts). They contain no client data,
@@ -184,7 +184,7 @@ const SEGMENT_FILE_PATTERN = /^segment-[0-9]{8,}\.(?:keys|values)$/;
 const SERVER_DIRECTORY_PATTERN = /^server_(0|[1-9][0-9]{0,8})$/;
 
 /** Returns the ids of the servers that have a state file or a directory in `stateDir`, ascending. */
-export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
+export async function listServerIdsOnDisk(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
   const ids = new Set<MemberId>();
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
     const id = serverIdOfStateFile(name) ?? SERVER_DIRECTORY_PATTERN.exec(name)?.[1];

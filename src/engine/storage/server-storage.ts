@@ -76,29 +76,29 @@ import { unusableFileError } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions, type DiskLogDependencies } from "./log/disk-log.ts";
 import {
-  isDamageMarkerOrCopy,
+  isDamageMarkerOrDamagedCopy,
   isServerDataFile,
   serverPaths,
   snapshotName,
   type ServerPaths,
   END_MARK_FILE,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   STATE_COPY_FILE,
-  PEER_HINT_FILE,
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  LAST_KNOWN_PEERS_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   isEventOrMetricsFile,
 } from "./server-files.ts";
-import { readServerContent, requireServerFilesExist } from "./recovery/server-recovery.ts";
+import { loadServerFiles, requireServerFilesExist } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
-import { encodeStateFile, StateFile, type ServerState, writeStateCopy } from "./state-file.ts";
+import { encodeStateFile, StateFile, type StateFileContent, writeStateCopy } from "./state-file.ts";
 import type { RecoveredStorage, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
-import { withVersionRaise } from "./raised-format.ts";
+import { withClusterUpgradeAt } from "./raised-format.ts";
 import { truncateOpenFile, removeFile } from "./fs/removal.ts";
 import { EndMark } from "./log/end-mark.ts";
-import { SpareCopyFinder } from "./rebuild/spare-copies.ts";
+import { IntactValueFinder } from "./rebuild/spare-copies.ts";
 import { deleteSetAsideDirectory, listSetAsideDirectories, setAside } from "./rebuild/set-aside.ts";
 import { clearLeftoverFiles } from "./recovery/left-overs.ts";
 import { loadRecentEntries } from "./recovery/log-window.ts";
@@ -106,13 +106,13 @@ import { ReplacedFiles } from "./retention/replaced-files.ts";
 import type { ServerIdentity } from "./identity.ts";
 
 /** The small metadata files of a server. They are deleted before the data files that they describe. */
-const MARKER_FILES: readonly string[] = [
-  PEER_HINT_FILE,
-  LISTED_BY_OTHER_CLUSTER_FILE,
+const METADATA_FILES: readonly string[] = [
+  LAST_KNOWN_PEERS_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   COMMIT_HINT_FILE,
   END_MARK_FILE,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   STATE_COPY_FILE,
 ];
 
@@ -161,7 +161,7 @@ export async function createServerStorage(
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
     const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
-    const raisedAt = withVersionRaise(version, snapshot?.position.index ?? 0);
+    const raisedAt = withClusterUpgradeAt(version, snapshot?.position.index ?? 0);
     const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {
@@ -189,14 +189,14 @@ export async function openServerStorage(
   try {
     const converted = await migrateFormat1(fs, files, serverId);
     const {
-      state,
+      stateFileContent,
       snapshot,
       segments,
       log: found,
       leftOvers,
-      repairMessages,
-    } = await readServerContent(fs, files, serverId, undefined, true, isConfiguration);
-    const replacedFiles = new ReplacedFiles(fs, files.directory, state.identity);
+      descriptionsOfRepairs,
+    } = await loadServerFiles(fs, files, serverId, undefined, true, isConfiguration);
+    const replacedFiles = new ReplacedFiles(fs, files.directory, stateFileContent.identity);
     valueFiles = new ValueFiles(
       fs,
       files.directory,
@@ -204,13 +204,13 @@ export async function openServerStorage(
       (names) => setAside(fs, files, names),
       replacedFiles,
     );
-    const { identity, hardState } = state;
+    const { identity, hardState } = stateFileContent;
     // During startup, a write does not wait for free disk space. It frees the reserve and the old files kept for
     // followers and backups, and fails if that is not enough.
     const { whenFull } = options;
     let isOpen = false;
     const drawOrWait: DiskFullHandler = async (error) => {
-      if (reserve !== undefined && (await reserve.releaseSpace(error))) return;
+      if (reserve !== undefined && (await reserve.tryFreeSpaceAfterError(error))) return;
       if (!isOpen && !replacedFiles.isEmpty && !isOutOfDescriptors(error))
         return replacedFiles.deleteUnneeded();
       if (!isOpen || whenFull === undefined) throw error;
@@ -219,7 +219,7 @@ export async function openServerStorage(
     const retryingFs = retryingFileSystem(plainFs, drawOrWait, reserve);
     const { directory } = files;
     const { names, replaced = [], collected = [] } = leftOvers;
-    const held = await replacedFiles.adoptOldLogFiles(
+    const held = await replacedFiles.trackOldLogFilesAtStartup(
       replaced.filter((name) => !collected.includes(name)),
       found.base,
     );
@@ -229,9 +229,9 @@ export async function openServerStorage(
     });
     await truncateSegmentFiles(fs, valueFiles, segments);
     const commitFiles = new CommitIndexFiles(fs, directory, identity.clusterId);
-    const known = await commitFiles.takeCommitIndexAtStart(found.terms);
-    const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
-    const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
+    const known = await commitFiles.consumeSavedCommitIndex(found.terms);
+    const copyState = (next: StateFileContent): Promise<void> => writeStateCopy(plainFs, directory, next);
+    const stateFile = new StateFile(retryingFs, files.stateFile, stateFileContent, copyState);
     const saveNames: DiskLogDependencies["saveLogFileNames"] = (log, syncNamed) =>
       stateFile.save({ log }, syncNamed);
     const log = await DiskLog.open(
@@ -240,7 +240,7 @@ export async function openServerStorage(
         readingFs: fs,
         directory,
         owner: identity,
-        replacedFiles: replacedFiles,
+        replacedFiles,
         saveLogFileNames: saveNames,
       },
       found,
@@ -253,21 +253,21 @@ export async function openServerStorage(
     const endMark = await closeOnError(log, () =>
       EndMark.open(retryingFs, directory, identity.clusterId, found.lastPosition),
     );
-    await copyState(state);
+    await copyState(stateFileContent);
     // Sync even if nothing has changed. The previous process may have deleted the file that records a clean stop, and
     // been killed before its own sync. That file must not reappear after a power loss.
     await closeOnError(log, () => closeOnError(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = {
       fs,
-      retryingFs,
-      fsWithoutReserve: plainFs,
+      fsWaitingForDiskSpace: retryingFs,
+      fsNotUsingDiskReserve: plainFs,
       directory,
       stateFile,
-      log,
+      diskLog: log,
       snapshot,
       valueFiles,
-      lock,
+      dataDirectoryLock: lock,
     };
     return {
       storage: new RunningStorage({
@@ -275,14 +275,14 @@ export async function openServerStorage(
         commitIndexFiles: commitFiles,
         endMark,
         replacedFiles,
-        spareCopyFinder: new SpareCopyFinder(plainFs, files, false),
+        intactValueFinder: new IntactValueFinder(plainFs, files, false),
       }),
       recovered: {
         identity,
         hardState,
         snapshot,
         log: saved,
-        repairMessages: [...converted, ...repairMessages],
+        descriptionsOfRepairs: [...converted, ...descriptionsOfRepairs],
         ...known,
       },
     };
@@ -329,7 +329,7 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
     for (const aside of await listSetAsideDirectories(fs, files))
       await deleteSetAsideDirectory(fs, aside, "requested");
     for (const name of names.filter(
-      (each) => isServerDataFile(each) || isDamageMarkerOrCopy(each) || isEventOrMetricsFile(each),
+      (each) => isServerDataFile(each) || isDamageMarkerOrDamagedCopy(each) || isEventOrMetricsFile(each),
     ))
       await removeFile(fs, `${files.directory}/${name}`, "requested");
     await fs.syncDirectory(files.directory);
@@ -347,7 +347,7 @@ async function writeFirstSnapshot(
   { directory }: ServerPaths,
   { clusterId }: ServerIdentity,
   { position, configuration, state }: NonNullable<InitialServerState["snapshot"]>,
-): Promise<Pick<ServerState, "snapshot" | "segments">> {
+): Promise<Pick<StateFileContent, "snapshot" | "segments">> {
   assert(state.appliedIndex === position.index, "a snapshot is the state at its position");
   const name = snapshotName(position.index);
   const frozen = freezeState(state);
@@ -381,7 +381,7 @@ async function removeMarkerFiles(
   { directory }: ServerPaths,
   names: readonly string[],
 ): Promise<void> {
-  const marks = MARKER_FILES.filter((name) => names.includes(name));
+  const marks = METADATA_FILES.filter((name) => names.includes(name));
   for (const name of marks) await removeFile(fs, `${directory}/${name}`, "noData");
   if (marks.length > 0) await fs.syncDirectory(directory);
 }

@@ -29,23 +29,23 @@ import { crc32 } from "node:zlib";
 
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import { replaceFile, type SyncReferencedFiles } from "./fs/durable-files.ts";
+import { replaceFile, type SyncReferencedFilesCallback } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corruptFileError, unusableFileError, wrongFormatError } from "./refusal.ts";
 import { CLUSTER_V1_FILE_FORMAT, serverPaths, serverIdOfStateFile, STATE_COPY_FILE } from "./server-files.ts";
 import {
-  fileFormatForVersion,
+  fileFormatForClusterVersion,
   NEWEST_FILE_FORMAT,
   clusterVersionAt,
-  type VersionRaiseIndexes,
+  type ClusterUpgradeIndexes,
 } from "./raised-format.ts";
 import { isCorruptionError, nullIfRaftKvError } from "../../base/errors.ts";
 import { tryRead } from "./read-outcome.ts";
 import type { ServerIdentity } from "./identity.ts";
 
-export interface ServerState {
+export interface StateFileContent {
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
   /** The name of the snapshot file in use; null if there is none. */
@@ -53,7 +53,7 @@ export interface ServerState {
   /** The names of the files that make up the log, in order. */
   readonly log: readonly string[];
   /** The log indexes at which the cluster version was raised; absent at the first version. */
-  readonly raisedAt?: VersionRaiseIndexes | undefined;
+  readonly raisedAt?: ClusterUpgradeIndexes | undefined;
   /**
    * The file numbers of the snapshot's segments, in the order in which the snapshot lists them. Absent if the keys are
    * in the snapshot file itself.
@@ -65,15 +65,15 @@ export interface ServerState {
 export class StateFile {
   readonly path: string;
   readonly #fs: FileSystem;
-  readonly #onSaved: (state: ServerState) => Promise<void>;
-  #current: ServerState;
+  readonly #onSaved: (state: StateFileContent) => Promise<void>;
+  #current: StateFileContent;
   #isSaving = false;
 
   constructor(
     fs: FileSystem,
     path: string,
-    current: ServerState,
-    onSaved: (state: ServerState) => Promise<void> = async () => {},
+    current: StateFileContent,
+    onSaved: (state: StateFileContent) => Promise<void> = async () => {},
   ) {
     this.#onSaved = onSaved;
     this.path = path;
@@ -82,7 +82,7 @@ export class StateFile {
   }
 
   /** What the file holds. */
-  get current(): ServerState {
+  get current(): StateFileContent {
     return this.#current;
   }
 
@@ -92,7 +92,7 @@ export class StateFile {
   }
 
   /** Rewrites the state file with `changes` applied, and resolves when it is durable. */
-  async save(changes: Partial<ServerState>, syncNamed?: SyncReferencedFiles): Promise<void> {
+  async save(changes: Partial<StateFileContent>, syncNamed?: SyncReferencedFilesCallback): Promise<void> {
     const next = { ...this.#current, ...changes };
     this.#isSaving = true;
     await replaceFile(this.#fs, this.path, encodeStateFile(next), syncNamed);
@@ -103,12 +103,19 @@ export class StateFile {
 }
 
 /** Writes the copy of the state file, and ignores disk errors. */
-export async function writeStateCopy(fs: FileSystem, directory: string, state: ServerState): Promise<void> {
+export async function writeStateCopy(
+  fs: FileSystem,
+  directory: string,
+  state: StateFileContent,
+): Promise<void> {
   await fs.writeFile(`${directory}/${STATE_COPY_FILE}`, encodeStateFile(state)).catch(nullIfRaftKvError);
 }
 
 /** Reads the copy of the state file. Resolves to null if it is missing or damaged, and rejects on an I/O error. */
-export async function readStateCopy(fs: FileSystem, directory: string): Promise<ServerState | null> {
+export async function readCopyOfStateFile(
+  fs: FileSystem,
+  directory: string,
+): Promise<StateFileContent | null> {
   const bytes = (await fs.readFile(`${directory}/${STATE_COPY_FILE}`)) ?? new Uint8Array();
   const copy = await tryRead(async () => decodeStateFile(STATE_COPY_FILE, bytes));
   return copy.kind === "intact" ? copy.value : null;
@@ -119,8 +126,8 @@ export async function readStateCopy(fs: FileSystem, directory: string): Promise<
  * lacks.
  */
 export function isStateOlderThanItsCopy(
-  { identity, hardState }: ServerState,
-  copy: ServerState | null,
+  { identity, hardState }: StateFileContent,
+  copy: StateFileContent | null,
 ): boolean {
   if (copy?.identity.clusterId !== identity.clusterId || copy.identity.serverId !== identity.serverId)
     return false;
@@ -139,15 +146,15 @@ export function encodeStateFile({
   log,
   raisedAt,
   segments,
-}: ServerState): Uint8Array {
-  const format = fileFormatForVersion(clusterVersionAt(raisedAt));
+}: StateFileContent): Uint8Array {
+  const format = fileFormatForClusterVersion(clusterVersionAt(raisedAt));
   const raised = raisedAt?.length === 1 ? raisedAt[0] : raisedAt;
   const fields = { format, identity, hardState, snapshot, log, raisedAt: raised, segments };
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
 }
 
 /** Decodes a state file. Throws RaftKvError "corruption", or "failedPrecondition" for an unsupported format. */
-export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
+export function decodeStateFile(path: string, bytes: Uint8Array): StateFileContent {
   if (bytes.length === 0) throw corruptFileError(path, 0, "the file is empty");
   const { checksum, ...fields } = parseStateFileJson(path, bytes);
   const { format } = fields;
@@ -170,7 +177,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
 }
 
 /** Decodes a state file, or returns null if it is damaged. Throws RaftKvError for an unsupported format. */
-export function decodeStateFileOrNull(path: string, bytes: Uint8Array): ServerState | null {
+export function decodeStateFileOrNull(path: string, bytes: Uint8Array): StateFileContent | null {
   try {
     return decodeStateFile(path, bytes);
   } catch (error) {
@@ -202,8 +209,8 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
 }
 
 /** The raw fields of a state file. They must not be trusted until the checksum is verified. */
-interface StateFileFields extends Omit<ServerState, "raisedAt"> {
-  readonly raisedAt?: LogIndex | VersionRaiseIndexes;
+interface StateFileFields extends Omit<StateFileContent, "raisedAt"> {
+  readonly raisedAt?: LogIndex | ClusterUpgradeIndexes;
   readonly format: number;
   readonly checksum: string;
 }

@@ -1,7 +1,7 @@
-import { MAX_SUPPORTED_VERSION } from "../kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
-import type { EntryLimits, FetchedEntries, PendingDiskWrites } from "../raft/batch.ts";
+import type { LogReadLimits, FetchedEntries, PendingDiskWrites } from "../raft/batch.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
@@ -13,14 +13,14 @@ import type { SizeAndChecksum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 import { type InheritedEtcdIds, NO_INHERITED_ETCD_IDS } from "./member-ids.ts";
-import type { ValueIdentity, CopyLookupResult } from "../kv/damaged-values.ts";
+import type { ValueIdentity, IntactCopyLookupResult } from "../kv/damaged-values.ts";
 import type { ServerIdentity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
 /** The identity fields of a new cluster whose first members all run this release. */
 export const NEW_CLUSTER_IDENTITY_FIELDS: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
   longIds: NO_INHERITED_ETCD_IDS,
-  firstVersion: MAX_SUPPORTED_VERSION,
+  firstVersion: MAX_SUPPORTED_CLUSTER_VERSION,
 };
 
 /** Returns the identity fields that all members of a cluster share. A joining member copies them from an existing member. */
@@ -44,7 +44,7 @@ export interface RecoveredStorage {
   /** The commit index stored by `saveCommitIndex`; absent unless the log has that entry. */
   readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
   /** One message for each repair made during recovery, such as the truncation of a torn write. */
-  readonly repairMessages: readonly string[];
+  readonly descriptionsOfRepairs: readonly string[];
 }
 
 /** A snapshot that was read and checked. */
@@ -85,28 +85,28 @@ export interface Storage {
   /** The approximate size of the log files, which may begin with compacted entries. */
   readonly logBytes: number;
   /** Returns the lowest log index such that the entries from there through `index` take at most `maxBytes` on disk. */
-  firstIndexWithinBytes(index: LogIndex, maxBytes: number): LogIndex;
+  oldestIndexWithinBytesOf(index: LogIndex, maxBytes: number): LogIndex;
   /**
    * Reads durable entries from the log, including older log files that are still held after a checkpoint. Resolves to
    * null if the entries are damaged, or if no file has entry `from`. Rejects with RaftKvError "diskFull" if there is no
    * free file descriptor.
    */
-  readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null>;
+  readLog(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null>;
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
   readonly replacedFiles?: ReplacedFiles | undefined;
   /**
    * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.hasPendingIo` is true.
    * Rejects with the same errors as the methods of `SnapshotWriter`.
    */
-  spill(segments: SegmentSet): Promise<void>;
+  writeBufferedSegmentData(segments: SegmentSet): Promise<void>;
   /**
    * Syncs each segment file that has at least `minBytes` of unsynced data. `minBytes` must be positive. Without these
    * early syncs, the next checkpoint would flush all the data at once, and delay the log's fsyncs. Rejects like
    * `persist`.
    */
-  writeBack(minBytes: number): Promise<void>;
+  flushDirtySegmentPages(minBytes: number): Promise<void>;
   /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
-  lookUpCopyOfDamagedValue(name: ValueIdentity): CopyLookupResult;
+  lookUpCopyOfDamagedValue(name: ValueIdentity): IntactCopyLookupResult;
   /** Checks the next chunk of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrubNextChunk(): Promise<boolean>;
   /** Whether any segment of the store or of the current checkpoint is damaged. */
@@ -116,7 +116,7 @@ export interface Storage {
    * current checkpoint's log index if all of the checkpoint's data is now verified, and otherwise to null. Rejects with
    * RaftKvError.
    */
-  verifyNextWrittenChunk(): Promise<LogIndex | null>;
+  continueVerifyingCheckpoint(): Promise<LogIndex | null>;
   /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
   /**

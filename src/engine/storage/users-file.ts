@@ -11,9 +11,9 @@
  *   <crc> {"clusterId":"…","users":[["auth",[9,"<key>"]],["users",["root","<hash>",2]],…]}
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { authSectionItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
+import { authSectionItems, AuthLoader, type AuthSectionName } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
-import type { RewritableFile } from "./file-scrubber.ts";
+import type { FileRepairableFromMemory } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
@@ -25,7 +25,7 @@ type ClusterAndServerId = Pick<ServerIdentity, "clusterId" | "serverId">;
 
 interface UsersFileJson {
   readonly clusterId: string;
-  readonly users: readonly (readonly [AuthSection, readonly unknown[]])[];
+  readonly users: readonly (readonly [AuthSectionName, readonly unknown[]])[];
 }
 
 interface SavedUsers {
@@ -81,11 +81,11 @@ export async function loadLatestUsers(
 }
 
 /** Lets the scrubber check and repair a users file. `save` rewrites the file, and must not reject. */
-export function usersFileForScrubber(
+export function repairableUsersFile(
   fs: FileSystem,
   path: string,
   save: () => Promise<void>,
-): RewritableFile {
+): FileRepairableFromMemory {
   const isIntact = (): Promise<boolean> => canReadIntact(() => readUsersFile(fs, path));
   return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
 }

@@ -66,7 +66,7 @@ export class ChangeList {
    * Returns the changes at or after `revision`. Returns this list itself if none are dropped, so that many watches can
    * share its encoding.
    */
-  sinceRevision(revision: Revision): ChangeList {
+  withoutChangesBefore(revision: Revision): ChangeList {
     if (this.firstRevision >= revision) return this;
     const first = this.store.history.firstChangeSince(revision);
     const rest = this.emptyCopy();

@@ -9,21 +9,21 @@ const EXPIRY_CHECK_INTERVAL_MS = 60_000;
  * A pin expires after this many consecutive checks find that its revision is compacted or that a snapshot has replaced
  * its store.
  */
-const MAX_CONSECUTIVE_STALE_CHECKS = 5;
+const MAX_CHECKS_WITH_OBSOLETE_REVISION = 5;
 
 /**
  * Pins a revision while a client reads it. A slow client must not hold history or disk space forever. The pin therefore
  * expires about five minutes after its revision is compacted or a snapshot replaces the store. It is released sooner if
  * the store nears a limit in node/maintenance/pin-limit.ts.
  */
-export class ClientPin {
+export class ExpiringRevisionPin {
   readonly store: StoreReader;
   readonly #stateMachine: Pick<StateReader, "store">;
   readonly #clock: Pick<Clock, "setTimer"> | null;
   #revision: Revision;
   #unpin: (() => void) | null;
   #expiryCheckTimer: Timer | null = null;
-  #consecutiveStaleChecks = 0;
+  #checksWithObsoleteRevision = 0;
   readonly #onEvict = (): void => this.release();
 
   /** Pins a revision of the present store. Without a clock, the pin does not expire. */
@@ -68,8 +68,8 @@ export class ClientPin {
   #checkExpiry(): void {
     const isOverdue =
       this.store !== this.#stateMachine.store || this.#revision < this.store.compactedRevision;
-    this.#consecutiveStaleChecks = isOverdue ? this.#consecutiveStaleChecks + 1 : 0;
-    if (this.#consecutiveStaleChecks > MAX_CONSECUTIVE_STALE_CHECKS) return this.release();
+    this.#checksWithObsoleteRevision = isOverdue ? this.#checksWithObsoleteRevision + 1 : 0;
+    if (this.#checksWithObsoleteRevision > MAX_CHECKS_WITH_OBSOLETE_REVISION) return this.release();
     this.#scheduleExpiryCheck();
   }
 }

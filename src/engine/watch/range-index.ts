@@ -4,16 +4,16 @@ import type { KeyRange } from "../kv/key-range.ts";
 
 type RangeEnd = KeyRange["end"];
 
-interface Node<T> extends KeyRange {
+interface IntervalTreeNode<T> extends KeyRange {
   readonly value: T;
   readonly priority: number;
-  left: Node<T> | null;
-  right: Node<T> | null;
-  highestEnd: RangeEnd;
+  left: IntervalTreeNode<T> | null;
+  right: IntervalTreeNode<T> | null;
+  highestEndInSubtree: RangeEnd;
 }
 
 export class RangeIndex<T> {
-  #root: Node<T> | null = null;
+  #root: IntervalTreeNode<T> | null = null;
   /** The state of a xorshift generator. */
   #randomState = 1;
 
@@ -35,7 +35,15 @@ export class RangeIndex<T> {
     this.#randomState ^= this.#randomState << 13;
     this.#randomState ^= this.#randomState >>> 17;
     this.#randomState ^= this.#randomState << 5;
-    const node = { start, end, value, priority: this.#randomState, left: null, right: null, highestEnd: end };
+    const node = {
+      start,
+      end,
+      value,
+      priority: this.#randomState,
+      left: null,
+      right: null,
+      highestEndInSubtree: end,
+    };
     this.#root = insertNode(this.#root, node);
   }
 
@@ -45,7 +53,7 @@ export class RangeIndex<T> {
 
   /** Calls `found` for each range that contains the key. The callback must not change the index. */
   forEachContaining(key: ByteString, found: (value: T) => void): void {
-    findInSubtree(this.#root, key, found);
+    forEachRangeContainingKey(this.#root, key, found);
   }
 
   values(): T[] {
@@ -58,18 +66,22 @@ export class RangeIndex<T> {
   }
 }
 
-function findInSubtree<T>(top: Node<T> | null, key: ByteString, found: (value: T) => void): void {
-  for (let node = top; node !== null && isBeforeEnd(key, node.highestEnd);) {
+function forEachRangeContainingKey<T>(
+  top: IntervalTreeNode<T> | null,
+  key: ByteString,
+  found: (value: T) => void,
+): void {
+  for (let node = top; node !== null && isBeforeEnd(key, node.highestEndInSubtree);) {
     if (key < node.start) node = node.left;
     else {
-      findInSubtree(node.left, key, found);
+      forEachRangeContainingKey(node.left, key, found);
       if (isBeforeEnd(key, node.end)) found(node.value);
       node = node.right;
     }
   }
 }
 
-function insertNode<T>(top: Node<T> | null, node: Node<T>): Node<T> {
+function insertNode<T>(top: IntervalTreeNode<T> | null, node: IntervalTreeNode<T>): IntervalTreeNode<T> {
   if (top === null) return node;
   const [side, other] =
     compareRanges(node, top) < 0 ? (["left", "right"] as const) : (["right", "left"] as const);
@@ -81,7 +93,7 @@ function insertNode<T>(top: Node<T> | null, node: Node<T>): Node<T> {
   return updateHighestEnd(child);
 }
 
-function removeNode<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
+function removeNode<T>(top: IntervalTreeNode<T> | null, range: KeyRange): IntervalTreeNode<T> | null {
   if (top === null) return null;
   const order = compareRanges(range, top);
   if (order === 0) return mergeSubtrees(top.left, top.right);
@@ -90,7 +102,10 @@ function removeNode<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
   return updateHighestEnd(top);
 }
 
-function mergeSubtrees<T>(left: Node<T> | null, right: Node<T> | null): Node<T> | null {
+function mergeSubtrees<T>(
+  left: IntervalTreeNode<T> | null,
+  right: IntervalTreeNode<T> | null,
+): IntervalTreeNode<T> | null {
   if (left === null || right === null) return left ?? right;
   if (left.priority > right.priority) {
     left.right = mergeSubtrees(left.right, right);
@@ -100,13 +115,15 @@ function mergeSubtrees<T>(left: Node<T> | null, right: Node<T> | null): Node<T> 
   return updateHighestEnd(right);
 }
 
-function updateHighestEnd<T>(node: Node<T>): Node<T> {
-  node.highestEnd = maxEnd(maxEnd(node.end, node.left), node.right);
+function updateHighestEnd<T>(node: IntervalTreeNode<T>): IntervalTreeNode<T> {
+  node.highestEndInSubtree = maxEnd(maxEnd(node.end, node.left), node.right);
   return node;
 }
 
-function maxEnd<T>(end: RangeEnd, node: Node<T> | null): RangeEnd {
-  return end !== null && node !== null && isBeforeEnd(end, node.highestEnd) ? node.highestEnd : end;
+function maxEnd<T>(end: RangeEnd, node: IntervalTreeNode<T> | null): RangeEnd {
+  return end !== null && node !== null && isBeforeEnd(end, node.highestEndInSubtree)
+    ? node.highestEndInSubtree
+    : end;
 }
 
 function isBeforeEnd(key: ByteString, end: RangeEnd): boolean {

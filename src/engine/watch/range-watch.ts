@@ -2,8 +2,8 @@ import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
 import { WorkBudget, type Steps } from "../kv/steps.ts";
 import { ChangeList } from "./change-list.ts";
-import type { ClientPin } from "./client-pin.ts";
-import type { HubWatch, WatchHub } from "./watch-hub.ts";
+import type { ExpiringRevisionPin } from "./client-pin.ts";
+import type { WatchSubscriber, WatchHub } from "./watch-hub.ts";
 
 /** The client of a watch. */
 export interface WatchReceiver {
@@ -12,7 +12,7 @@ export interface WatchReceiver {
   /** Schedules `action` for when `isDrained` is true. If the client disconnects, `action` is never called. */
   whenDrained(action: () => void): void;
   /** Sends the changes of one or more whole revisions. `revision` goes into the response header. */
-  send(changes: ChangeList, revision: Revision): void;
+  sendToClient(changes: ChangeList, revision: Revision): void;
   /** Called when the watch has caught up with the store. */
   onCaughtUp(): void;
   /** The watch has ended, because the changes that the client needs next were compacted. */
@@ -23,7 +23,7 @@ export interface WatchReceiver {
  * Sends each change in a key range once and in order, beginning at a start revision. A watch that is behind catches up
  * by reading the store's history.
  */
-export class RangeWatch implements HubWatch {
+export class RangeWatch implements WatchSubscriber {
   readonly range: KeyRange;
   readonly #hub: WatchHub;
   readonly #receiver: WatchReceiver;
@@ -34,9 +34,9 @@ export class RangeWatch implements HubWatch {
    * Protects the unsent changes from being freed, so that a compaction does not cancel a watch whose client is still
    * reading a large revision.
    */
-  #pin: ClientPin | null = null;
+  #pin: ExpiringRevisionPin | null = null;
   /** The generator that is reading the next batch of events from the history, if any. */
-  #historyBatchSteps: Steps<void> | null = null;
+  #historyReadInProgress: Steps<void> | null = null;
 
   /** `startRevision` may be in the future. 0 means the next revision. */
   constructor(hub: WatchHub, range: KeyRange, startRevision: Revision, receiver: WatchReceiver) {
@@ -76,11 +76,11 @@ export class RangeWatch implements HubWatch {
   }
 
   onChanges(changes: ChangeList, revision: Revision): void {
-    const wanted = changes.sinceRevision(this.#nextRevision);
+    const wanted = changes.withoutChangesBefore(this.#nextRevision);
     if (wanted.length === 0) return;
     if (this.#receiver.isDrained) {
       this.#nextRevision = revision + 1;
-      this.#receiver.send(wanted, wanted.lastRevision);
+      this.#receiver.sendToClient(wanted, wanted.lastRevision);
     } else {
       // The client is too slow. The watch resumes from the history when the client's buffer drains.
       this.#hub.remove(this);
@@ -99,7 +99,7 @@ export class RangeWatch implements HubWatch {
    * Returns whether the changes that the watch needs next are compacted. Also releases the watch's pin if it has
    * expired or its store was replaced.
    */
-  #isCompacted(): boolean {
+  #checkIfNextRevisionIsCompacted(): boolean {
     const { store } = this.#hub;
     if (this.#pin?.isHeld === true && this.#pin.store === store) return false;
     this.#unpin();
@@ -109,12 +109,12 @@ export class RangeWatch implements HubWatch {
   #unpin(): void {
     this.#pin?.release();
     this.#pin = null;
-    this.#historyBatchSteps = null;
+    this.#historyReadInProgress = null;
   }
 
   #catchUp(): void {
     const { revision, compactedRevision } = this.#hub.store;
-    if (this.#isCompacted()) {
+    if (this.#checkIfNextRevisionIsCompacted()) {
       this.close();
       this.#receiver.onCompacted(compactedRevision);
     } else if (this.#nextRevision > revision) {
@@ -128,9 +128,9 @@ export class RangeWatch implements HubWatch {
   /** Runs one step of catching up. Ends the watch if the changes that it needs have been compacted meanwhile. */
   #catchUpStep(): void {
     if (this.#state !== "behind") return;
-    if (!this.#isCompacted()) {
-      this.#historyBatchSteps ??= this.#sendHistoryBatch();
-      if (this.#historyBatchSteps.next().done === true) this.#historyBatchSteps = null;
+    if (!this.#checkIfNextRevisionIsCompacted()) {
+      this.#historyReadInProgress ??= this.#sendHistoryBatch();
+      if (this.#historyReadInProgress.next().done === true) this.#historyReadInProgress = null;
       else this.#pin ??= this.#hub.pinChanges(this.#nextRevision);
     }
     if (this.#state === "behind") this.#catchUp();
@@ -143,7 +143,7 @@ export class RangeWatch implements HubWatch {
     const pace = new WorkBudget(store.stepKeys);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
-    for (const change of store.changesOf(this.range, this.#nextRevision, pace)) {
+    for (const change of store.changeNumbersInKeyRange(this.range, this.#nextRevision, pace)) {
       if (change === null) {
         yield;
         continue;
@@ -159,7 +159,7 @@ export class RangeWatch implements HubWatch {
       bytes += store.numericField(id, "keyLength") + store.numericField(id, "valueLength");
     }
     this.#nextRevision = end + 1;
-    if (changes.length > 0) this.#receiver.send(changes, revision);
+    if (changes.length > 0) this.#receiver.sendToClient(changes, revision);
     this.#pin?.advanceTo(end);
   }
 }

@@ -16,7 +16,7 @@ import { WorkBudget, type Steps } from "../kv/steps.ts";
 import type { StoreReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../../base/clock.ts";
 import { ChangeList } from "./change-list.ts";
-import { ClientPin } from "./client-pin.ts";
+import { ExpiringRevisionPin } from "./client-pin.ts";
 import { RangeIndex } from "./range-index.ts";
 
 const MAX_EVENT_BATCH_BYTES = 512 * 1024;
@@ -24,7 +24,7 @@ const MAX_EVENT_BATCH_BYTES = 512 * 1024;
 /** Notifying one watch counts as this many keys of work, when `WorkBudget` decides whether to yield. */
 const WORK_UNITS_PER_NOTIFICATION = 16;
 
-export interface HubWatch {
+export interface WatchSubscriber {
   readonly range: KeyRange;
   /**
    * Delivers whole revisions up to `revision` to a synced watch. The list is shared with other watches, so it may
@@ -43,10 +43,10 @@ export interface WatchScheduler {
 }
 
 /** The watches on one key range. */
-type SameRangeWatches = Set<HubWatch>;
+type SameRangeWatches = Set<WatchSubscriber>;
 
 /** A delivery in progress, and the store whose changes it reads. */
-interface Delivery {
+interface WatchEventDelivery {
   readonly store: StoreReader;
   readonly steps: Steps<void>;
 }
@@ -60,13 +60,13 @@ export class WatchHub {
    * watches, because the new revisions may not continue those that the clients have seen.
    */
   readonly standbyFullCopyListeners = new Set<() => void>();
-  #standbyFullCopyCount: number;
+  #lastSeenStandbyFullCopyCount: number;
   readonly #stateMachine: StateReader;
   readonly #scheduler: WatchScheduler | null;
   readonly #syncedWatchesByRange = new RangeIndex<SameRangeWatches>();
   /** All changes up to this revision have been delivered. */
   #deliveredRevision: Revision;
-  #deliveryInProgress: Delivery | null = null;
+  #deliveryInProgress: WatchEventDelivery | null = null;
   readonly #deliveryWaiters: (readonly [revision: Revision, action: () => void])[] = [];
 
   /**
@@ -82,18 +82,18 @@ export class WatchHub {
     this.#scheduler = turns;
     this.maxBatchBytes = maxSliceBytes;
     this.#deliveredRevision = machine.revision;
-    this.#standbyFullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
+    this.#lastSeenStandbyFullCopyCount = machine.clusterInfo.standby?.loads ?? 0;
   }
 
   /** Registers a watch as synced. It must already have received every change in the store. */
-  add(watch: HubWatch): void {
+  add(watch: WatchSubscriber): void {
     const same = this.#syncedWatchesByRange.get(watch.range);
     if (same?.has(watch) !== true) this.metricCounts.inStep += 1;
     if (same === null) this.#syncedWatchesByRange.add(watch.range, new Set([watch]));
     else same.add(watch);
   }
 
-  remove(watch: HubWatch): void {
+  remove(watch: WatchSubscriber): void {
     const same = this.#syncedWatchesByRange.get(watch.range);
     if (same?.delete(watch) === true) this.metricCounts.inStep -= 1;
     if (same?.size === 0) this.#syncedWatchesByRange.delete(watch.range);
@@ -112,8 +112,8 @@ export class WatchHub {
    * Pins the changes at or after revision `first` while a client reads them. The pin also covers the previous version
    * of each changed key.
    */
-  pinChanges(first: Revision): ClientPin {
-    return new ClientPin(this.#stateMachine, this.#scheduler?.clock ?? null, first - 1);
+  pinChanges(first: Revision): ExpiringRevisionPin {
+    return new ExpiringRevisionPin(this.#stateMachine, this.#scheduler?.clock ?? null, first - 1);
   }
 
   /** Calls `action` once the store's current revision has been delivered to all synced watches. */
@@ -126,7 +126,7 @@ export class WatchHub {
   onEntriesApplied(): void {
     const { store } = this;
     const loads = this.#stateMachine.clusterInfo.standby?.loads ?? 0;
-    if (loads !== this.#standbyFullCopyCount) this.#resetAfterStandbyFullCopy(loads);
+    if (loads !== this.#lastSeenStandbyFullCopyCount) this.#resetAfterStandbyFullCopy(loads);
     if (this.#deliveryInProgress !== null || store.revision === this.#deliveredRevision) return;
     if (this.#syncedWatchesByRange.isEmpty) return this.#markDelivered(store.revision);
     this.#deliveryInProgress = { store, steps: this.#deliver(store) };
@@ -134,7 +134,7 @@ export class WatchHub {
   }
 
   #resetAfterStandbyFullCopy(loads: number): void {
-    this.#standbyFullCopyCount = loads;
+    this.#lastSeenStandbyFullCopyCount = loads;
     this.#deliveryInProgress?.steps.return();
     this.#deliveryInProgress = null;
     for (const endWatches of this.standbyFullCopyListeners) endWatches();
@@ -169,9 +169,9 @@ export class WatchHub {
           // Iterate over a copy, because a Set would yield a watch again if it is removed and re-added meanwhile.
           for (const watch of Array.from(watches)) {
             if (watches.has(watch)) watch.onChanges(changes, revision);
-            if (pace.spend(WORK_UNITS_PER_NOTIFICATION)) yield;
+            if (pace.chargeAndCheckExhausted(WORK_UNITS_PER_NOTIFICATION)) yield;
           }
-          if (pace.spend(changes.length)) yield;
+          if (pace.chargeAndCheckExhausted(changes.length)) yield;
         }
         unpin();
         unpin = store.pin(revision);
@@ -210,7 +210,7 @@ export class WatchHub {
       matches = 0;
       this.#syncedWatchesByRange.forEachContaining(key, found);
       if (matches > 0) bytes += key.length + store.numericField(id, "valueLength");
-      if (pace.spend(1 + matches / 4)) yield;
+      if (pace.chargeAndCheckExhausted(1 + matches / 4)) yield;
     }
     return revision;
   }
@@ -221,7 +221,7 @@ export class WatchHub {
         if (!watches.has(watch)) continue;
         this.remove(watch);
         watch.onFellBehind();
-        if (pace.spend(WORK_UNITS_PER_NOTIFICATION)) yield;
+        if (pace.chargeAndCheckExhausted(WORK_UNITS_PER_NOTIFICATION)) yield;
       }
     }
     this.#markDelivered(revision);

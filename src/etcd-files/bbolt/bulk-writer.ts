@@ -11,7 +11,7 @@ import {
   BRANCH_PAGE_FLAG,
   BUCKET_LEAF_FLAG,
   BUCKET_HEADER_BYTES,
-  ELEMENT_BYTES,
+  PAGE_ELEMENT_HEADER_BYTES,
   FILE_VERSION,
   FREELIST_PAGE_FLAG,
   LEAF_ELEMENT_OFFSETS,
@@ -27,7 +27,7 @@ import {
   PAGE_BYTES,
   TreeLayout,
   type BoltEntryStream,
-  type BoltEntry,
+  type BoltEntryToWrite,
   type TreeNodeStream,
   type TreeNode,
 } from "./tree-layout.ts";
@@ -48,10 +48,10 @@ const CHUNK_BYTES = 256 * 1024;
 const FREELIST_PAGE_ID = 2;
 const FIRST_TREE_PAGE = 3;
 
-export function boltEntryOf(key: ByteString, value: Uint8Array): BoltEntry {
+export function boltEntryOf(key: ByteString, value: Uint8Array): BoltEntryToWrite {
   return {
-    keyBytes: key.length,
-    valueBytes: value.length,
+    keyByteLength: key.length,
+    valueByteLength: value.length,
     writeKey: (target, at) => writeByteString(key, target, at),
     writeValue: (target, at) => target.set(value, at),
   };
@@ -72,8 +72,8 @@ export function* streamBboltFile(
     if (node === null) yield null;
     else root = node.page;
   }
-  const out = new PageBuffer(counted.nextPage * PAGE_BYTES);
-  for (const page of [0, 1]) writeMeta(out.allocatePages(1), page, root, counted.nextPage);
+  const out = new PageBuffer(counted.nextPageId * PAGE_BYTES);
+  for (const page of [0, 1]) writeMeta(out.allocatePages(1), page, root, counted.nextPageId);
   writeHeader(out.allocatePages(1).fill(0), FREELIST_PAGE_ID, 1, FREELIST_PAGE_FLAG, 0);
 
   const filled = new TreeLayout(FIRST_TREE_PAGE, new WorkBudget(stepKeys, nowMs));
@@ -86,14 +86,14 @@ export function* streamBboltFile(
     // The root bucket fits into one leaf, which is the last node. Its elements are flagged as buckets.
     writeNode(out.allocatePages(node.pages), node, node.page === root ? BUCKET_LEAF_FLAG : 0);
   }
-  if (filled.nextPage !== counted.nextPage) {
+  if (filled.nextPageId !== counted.nextPageId) {
     throw new RaftKvError("unavailable", "the data changed while its snapshot was written; retry");
   }
   yield* out.drainChunks();
 }
 
 function* layOutBuckets(buckets: Buckets, layout: TreeLayout): TreeNodeStream<void> {
-  const roots: BoltEntry[] = [];
+  const roots: BoltEntryToWrite[] = [];
   for (const [name, entries] of Object.entries(buckets).toSorted(([a], [b]) => (a < b ? -1 : 1))) {
     const header = Buffer.alloc(BUCKET_HEADER_BYTES);
     header.writeBigUInt64LE(BigInt(yield* layout.layOutTree(entries())));
@@ -165,26 +165,26 @@ function writeNode(target: Buffer, node: TreeNode, leafFlags: number): void {
     length,
   );
   let element = PAGE_HEADER_BYTES;
-  let at = element + length * ELEMENT_BYTES;
+  let at = element + length * PAGE_ELEMENT_HEADER_BYTES;
   if (node.kind === "leaf") {
     for (const entry of node.entries) {
       target.writeUInt32LE(leafFlags, element + LEAF_ELEMENT_OFFSETS.flags);
       target.writeUInt32LE(at - element, element + LEAF_ELEMENT_OFFSETS.position);
-      target.writeUInt32LE(entry.keyBytes, element + LEAF_ELEMENT_OFFSETS.keyLength);
-      target.writeUInt32LE(entry.valueBytes, element + LEAF_ELEMENT_OFFSETS.valueLength);
+      target.writeUInt32LE(entry.keyByteLength, element + LEAF_ELEMENT_OFFSETS.keyLength);
+      target.writeUInt32LE(entry.valueByteLength, element + LEAF_ELEMENT_OFFSETS.valueLength);
       entry.writeKey(target, at);
-      entry.writeValue(target, at + entry.keyBytes);
-      at += entry.keyBytes + entry.valueBytes;
-      element += ELEMENT_BYTES;
+      entry.writeValue(target, at + entry.keyByteLength);
+      at += entry.keyByteLength + entry.valueByteLength;
+      element += PAGE_ELEMENT_HEADER_BYTES;
     }
   } else {
     for (const { firstEntry, page } of node.children) {
       target.writeUInt32LE(at - element, element + BRANCH_ELEMENT_OFFSETS.position);
-      target.writeUInt32LE(firstEntry.keyBytes, element + BRANCH_ELEMENT_OFFSETS.keyLength);
+      target.writeUInt32LE(firstEntry.keyByteLength, element + BRANCH_ELEMENT_OFFSETS.keyLength);
       target.writeBigUInt64LE(BigInt(page), element + BRANCH_ELEMENT_OFFSETS.child);
       firstEntry.writeKey(target, at);
-      at += firstEntry.keyBytes;
-      element += ELEMENT_BYTES;
+      at += firstEntry.keyByteLength;
+      element += PAGE_ELEMENT_HEADER_BYTES;
     }
   }
   target.fill(0, at);

@@ -17,7 +17,7 @@ export const MAGIC = 0xed0cdaed;
 export const FILE_VERSION = 2;
 
 export const PAGE_HEADER_BYTES = 16;
-export const ELEMENT_BYTES = 16;
+export const PAGE_ELEMENT_HEADER_BYTES = 16;
 export const BUCKET_HEADER_BYTES = 16;
 export const META_BYTES = 64;
 

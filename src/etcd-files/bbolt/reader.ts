@@ -3,13 +3,13 @@
  * checking the structure: no page may be referenced twice, and keys must ascend.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
+import type { ReadableFile } from "../../engine/storage/fs/file-system.ts";
 import {
   BRANCH_ELEMENT_OFFSETS,
   BRANCH_PAGE_FLAG,
   BUCKET_LEAF_FLAG,
   BUCKET_HEADER_BYTES,
-  ELEMENT_BYTES,
+  PAGE_ELEMENT_HEADER_BYTES,
   FILE_VERSION,
   LEAF_ELEMENT_OFFSETS,
   LEAF_PAGE_FLAG,
@@ -40,7 +40,7 @@ export interface BoltItem {
 }
 
 /** A B+ tree node: a page with its overflow pages, or the leaf of an inline bucket. */
-interface Node {
+interface BTreeNode {
   readonly bytes: Buffer;
   readonly offset: number;
 }
@@ -53,7 +53,7 @@ interface Meta {
 }
 
 /** Returns whether a file has bbolt's magic number, in either byte order. */
-export function isBoltFile(file: ReadFile): boolean {
+export function isBoltFile(file: ReadableFile): boolean {
   const magic = Buffer.alloc(4);
   file.readInto(magic, 0, 4, PAGE_HEADER_BYTES + META_OFFSETS.magic);
   return magic.readUInt32LE() === MAGIC || magic.readUInt32BE() === MAGIC;
@@ -65,20 +65,20 @@ export function isBoltFile(file: ReadFile): boolean {
  */
 export class BoltReader {
   readonly path: string;
-  readonly file: ReadFile;
+  readonly file: ReadableFile;
   readonly #meta: Meta;
   readonly #buckets = new Map<string, BoltItem>();
   /** The pages that were read last. */
-  #cachedPages: Node = { bytes: Buffer.alloc(0), offset: 0 };
+  #cachedPages: BTreeNode = { bytes: Buffer.alloc(0), offset: 0 };
 
-  constructor(path: string, file: ReadFile) {
+  constructor(path: string, file: ReadableFile) {
     this.path = path;
     this.file = file;
     this.#meta = this.#latestMeta();
     const size = this.#meta.pageCount * this.#meta.pageBytes;
     if (file.size < size)
       throw this.corruptionError(file.size, `the file is cut short: it should have ${size} bytes`);
-    const visited = this.#newPageBitmap();
+    const visited = this.#createVisitedPagesBitmap();
     for (const item of this.#walk(this.#readNode(this.#meta.rootPageId, 0, visited), visited)) {
       if (!item.isBucket || item.value.length < BUCKET_HEADER_BYTES)
         throw this.corruptionError(item.valueFileOffset, "this is not a bucket");
@@ -100,7 +100,7 @@ export class BoltReader {
     const item = this.#buckets.get(bucket);
     if (item === undefined) return [];
     const { value, valueFileOffset } = item;
-    const [root, visited] = [Number(value.readBigUInt64LE()), this.#newPageBitmap()];
+    const [root, visited] = [Number(value.readBigUInt64LE()), this.#createVisitedPagesBitmap()];
     if (root !== 0) return this.#walk(this.#readNode(root, valueFileOffset, visited), visited);
     const inline = {
       bytes: value.subarray(BUCKET_HEADER_BYTES),
@@ -183,12 +183,12 @@ export class BoltReader {
   }
 
   /** Returns an empty bitmap with one bit per page. */
-  #newPageBitmap(): Uint8Array {
+  #createVisitedPagesBitmap(): Uint8Array {
     return new Uint8Array(Math.ceil(this.#meta.pageCount / 8));
   }
 
   /** Reads page `id` with its overflow pages. `from` is the file offset of the reference to it, for error messages. */
-  #readNode(id: number, from: number, visited: Uint8Array): Node {
+  #readNode(id: number, from: number, visited: Uint8Array): BTreeNode {
     const { pageBytes, pageCount } = this.#meta;
     if (id < 2 || id >= pageCount) throw this.corruptionError(from, `there is no page ${id}`);
     const offset = id * pageBytes;
@@ -207,15 +207,16 @@ export class BoltReader {
     return { bytes: count === 1 ? first : this.#readPages(offset, count * pageBytes), offset };
   }
 
-  *#walk(root: Node, visited: Uint8Array): Generator<BoltItem, void, undefined> {
+  *#walk(root: BTreeNode, visited: Uint8Array): Generator<BoltItem, void, undefined> {
     let last: Buffer | null = null;
     for (const leaf of this.#leaves(root, visited, 0)) {
       const { bytes, offset } = leaf;
-      const elementsEnd = PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE_HEADER_OFFSETS.count) * ELEMENT_BYTES;
+      const elementsEnd =
+        PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE_HEADER_OFFSETS.count) * PAGE_ELEMENT_HEADER_BYTES;
       // bbolt packs keys and values without gaps. Requiring each key to start where the previous value ended therefore
       // detects a corrupt count, position or length.
       let start = elementsEnd;
-      for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
+      for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += PAGE_ELEMENT_HEADER_BYTES) {
         const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.keyLength);
         const end = middle + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.valueLength);
         if (at + bytes.readUInt32LE(at + LEAF_ELEMENT_OFFSETS.position) !== start || end > bytes.length)
@@ -230,7 +231,7 @@ export class BoltReader {
     }
   }
 
-  *#leaves(node: Node, visited: Uint8Array, depth: number): Generator<Node, void, undefined> {
+  *#leaves(node: BTreeNode, visited: Uint8Array, depth: number): Generator<BTreeNode, void, undefined> {
     const { bytes, offset } = node;
     const wrong = (): RaftKvError => this.corruptionError(offset, "this is not a page of a tree");
     if (bytes.length < PAGE_HEADER_BYTES || depth > MAX_DEPTH) throw wrong();
@@ -238,14 +239,14 @@ export class BoltReader {
       bytes.readUInt16LE(PAGE_HEADER_OFFSETS.flags),
       bytes.readUInt16LE(PAGE_HEADER_OFFSETS.count),
     ];
-    const elementsEnd = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
+    const elementsEnd = PAGE_HEADER_BYTES + count * PAGE_ELEMENT_HEADER_BYTES;
     if (elementsEnd > bytes.length || (count === 0 && depth > 0)) throw wrong();
     if (flags === LEAF_PAGE_FLAG) return yield node;
     if (flags !== BRANCH_PAGE_FLAG || count === 0) throw wrong();
     const firstKey =
       PAGE_HEADER_BYTES + bytes.readUInt32LE(PAGE_HEADER_BYTES + BRANCH_ELEMENT_OFFSETS.position);
     if (firstKey !== elementsEnd) throw wrong();
-    for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
+    for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += PAGE_ELEMENT_HEADER_BYTES) {
       const child = Number(bytes.readBigUInt64LE(at + BRANCH_ELEMENT_OFFSETS.child));
       yield* this.#leaves(this.#readNode(child, offset + at, visited), visited, depth + 1);
     }

@@ -7,7 +7,7 @@
  * may extend into an overflow page.
  */
 import type { WorkBudget } from "../../engine/kv/steps.ts";
-import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
+import { PAGE_ELEMENT_HEADER_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 
 /** The page size of the files that RaftKV writes. It works on every machine, because bbolt reads the page size from the file. */
 export const PAGE_BYTES = 4096;
@@ -16,7 +16,7 @@ export const PAGE_BYTES = 4096;
  * A leaf grows into overflow pages until at most this fraction of it is unused. With single-page leaves, values of 2 KB
  * would waste half of the file.
  */
-const MAX_UNUSED_LEAF_FRACTION = 1 / 32;
+const MAX_UNUSED_FRACTION_OF_LEAF = 1 / 32;
 
 /**
  * The number of children per branch node. This many fit into one page if their keys are encoded revisions, as in etcd's
@@ -27,24 +27,24 @@ const BRANCH_FANOUT = 119;
 const MIN_BRANCH_CHILDREN = 2;
 
 /** A key and its value, which are written straight into a page. */
-export interface BoltEntry {
-  readonly keyBytes: number;
-  readonly valueBytes: number;
+export interface BoltEntryToWrite {
+  readonly keyByteLength: number;
+  readonly valueByteLength: number;
   writeKey(target: Buffer, at: number): void;
   writeValue(target: Buffer, at: number): void;
 }
 
 /** Entries in key order. A null marks a point at which the work may yield to the event loop. */
-export type BoltEntryStream = Iterable<BoltEntry | null>;
+export type BoltEntryStream = Iterable<BoltEntryToWrite | null>;
 
 export interface BranchChild {
-  readonly firstEntry: BoltEntry;
+  readonly firstEntry: BoltEntryToWrite;
   readonly page: number;
 }
 
 /** A B+ tree node. `page` is the id of its first page, and `pages` is its number of pages. */
 export type TreeNode = { readonly page: number; readonly pages: number } & (
-  | { readonly kind: "leaf"; readonly entries: readonly BoltEntry[] }
+  | { readonly kind: "leaf"; readonly entries: readonly BoltEntryToWrite[] }
   | { readonly kind: "branch"; readonly children: readonly BranchChild[] }
 );
 
@@ -54,47 +54,47 @@ export type TreeNodeStream<R> = Generator<TreeNode | null, R, void>;
 /** Assigns consecutive page ids to the nodes of one or more trees. Children come before their parent. */
 export class TreeLayout {
   readonly #workBudget: WorkBudget;
-  #nextPage: number;
+  #nextPageId: number;
   /** For each tree level, the nodes that have no parent yet. Level 0 holds the leaves. */
   #parentlessNodesByLevel: BranchChild[][] = [];
 
   constructor(firstPage: number, pace: WorkBudget) {
-    this.#nextPage = firstPage;
+    this.#nextPageId = firstPage;
     this.#workBudget = pace;
   }
 
-  get nextPage(): number {
-    return this.#nextPage;
+  get nextPageId(): number {
+    return this.#nextPageId;
   }
 
   /** Yields the nodes of one tree, and returns its root page id. */
   *layOutTree(entries: BoltEntryStream): TreeNodeStream<number> {
     this.#parentlessNodesByLevel = [];
-    let leaf: BoltEntry[] = [];
+    let leaf: BoltEntryToWrite[] = [];
     let bytes = PAGE_HEADER_BYTES;
     for (const entry of entries) {
-      if (entry === null || this.#workBudget.spend(1 / 4)) yield null;
+      if (entry === null || this.#workBudget.chargeAndCheckExhausted(1 / 4)) yield null;
       if (entry === null) continue;
-      const added = ELEMENT_BYTES + entry.keyBytes + entry.valueBytes;
+      const added = PAGE_ELEMENT_HEADER_BYTES + entry.keyByteLength + entry.valueByteLength;
       const empty = pagesFor(bytes) * PAGE_BYTES - bytes;
-      if (added > empty && empty <= MAX_UNUSED_LEAF_FRACTION * (bytes + empty)) {
+      if (added > empty && empty <= MAX_UNUSED_FRACTION_OF_LEAF * (bytes + empty)) {
         yield* this.#emitLeaf(leaf, bytes);
         [leaf, bytes] = [[], PAGE_HEADER_BYTES];
       }
       leaf.push(entry);
       bytes += added;
     }
-    let root = this.#nextPage;
+    let root = this.#nextPageId;
     yield* this.#emitLeaf(leaf, bytes);
     for (const [level, children] of this.#parentlessNodesByLevel.entries()) {
       if (children.length === 1) break;
-      root = this.#nextPage;
+      root = this.#nextPageId;
       yield* this.#emitBranch(children, level + 1);
     }
     return root;
   }
 
-  *#emitLeaf(entries: readonly BoltEntry[], bytes: number): TreeNodeStream<void> {
+  *#emitLeaf(entries: readonly BoltEntryToWrite[], bytes: number): TreeNodeStream<void> {
     const { page, pages } = this.#allocatePages(bytes);
     yield { kind: "leaf", page, pages, entries };
     const [first] = entries;
@@ -103,7 +103,7 @@ export class TreeLayout {
 
   *#emitBranch(children: readonly BranchChild[], level: number): TreeNodeStream<void> {
     const bytes = children.reduce(
-      (sum, { firstEntry }) => sum + ELEMENT_BYTES + firstEntry.keyBytes,
+      (sum, { firstEntry }) => sum + PAGE_ELEMENT_HEADER_BYTES + firstEntry.keyByteLength,
       PAGE_HEADER_BYTES,
     );
     const { page, pages } = this.#allocatePages(bytes);
@@ -119,8 +119,8 @@ export class TreeLayout {
   }
 
   #allocatePages(bytes: number): { readonly page: number; readonly pages: number } {
-    const [page, pages] = [this.#nextPage, pagesFor(bytes)];
-    this.#nextPage += pages;
+    const [page, pages] = [this.#nextPageId, pagesFor(bytes)];
+    this.#nextPageId += pages;
     return { page, pages };
   }
 }

@@ -35,7 +35,7 @@ export class BackupAgentProcess {
   }
 
   /** Starts the agent, or restarts it if the members' addresses have changed. */
-  setCluster({ members }: Cluster): void {
+  ensureRunningForCluster({ members }: Cluster): void {
     const addresses = members.map(({ address }) => address).join();
     if (this.#isStopping || addresses === this.#memberAddressesFlagValue) return;
     this.#memberAddressesFlagValue = addresses;

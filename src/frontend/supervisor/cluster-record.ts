@@ -14,7 +14,7 @@
  * The file is replaced as a whole. Its state is "starting" from before StartRaft erases the old cluster until the new one
  * has a leader. A frontend that dies in between leaves no cluster: the next StartRaft removes what is left.
  */
-import { jsonOrNull } from "../../base/json-bytes.ts";
+import { parseJsonOrNull } from "../../base/json-bytes.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
@@ -22,7 +22,7 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { expandServerCountToMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
 import { wrongFormatError } from "../../engine/storage/refusal.ts";
 import { removeFile, renameOver } from "../../engine/storage/fs/removal.ts";
-import { lazyShape, zod } from "../../base/shapes/lazy-shape.ts";
+import { lazyZodSchema, zod } from "../../base/shapes/lazy-shape.ts";
 
 export interface SupervisedClusterRecord {
   readonly state: "starting" | "started";
@@ -32,7 +32,7 @@ export interface SupervisedClusterRecord {
 
 const FORMAT_VERSION = 1;
 
-const membersShape = lazyShape((z) =>
+const membersShape = lazyZodSchema((z) =>
   z
     .array(z.strictObject({ id: z.int().min(0), address: z.string(), voter: z.boolean() }))
     .min(1)
@@ -41,7 +41,7 @@ const membersShape = lazyShape((z) =>
     }),
 );
 
-const recordShape = lazyShape((z) =>
+const clusterRecordShape = lazyZodSchema((z) =>
   z.strictObject({
     format: z.literal(FORMAT_VERSION),
     state: z.enum(["starting", "started"]),
@@ -66,10 +66,10 @@ export async function readClusterRecord(
   const path = clusterRecordPath(stateDirectory);
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
-  const record = jsonOrNull(Buffer.from(bytes).toString("utf8"));
+  const record = parseJsonOrNull(Buffer.from(bytes).toString("utf8"));
   const format = zod().object({ format: zod().int() }).safeParse(record).data?.format ?? FORMAT_VERSION;
   if (format > FORMAT_VERSION) throw wrongFormatError(path, format, FORMAT_VERSION);
-  const parsed = recordShape().safeParse(expandServerCountToMembers(record));
+  const parsed = clusterRecordShape().safeParse(expandServerCountToMembers(record));
   if (parsed.success) {
     const { state, clusterId, members } = parsed.data;
     return { state, clusterId, members };
@@ -86,7 +86,7 @@ export async function writeClusterRecord(
   stateDirectory: string,
   record: SupervisedClusterRecord,
 ): Promise<void> {
-  const commit = await stageClusterRecord(fs, stateDirectory, record);
+  const commit = await writeClusterRecordToTempFile(fs, stateDirectory, record);
   await commit();
 }
 
@@ -94,7 +94,7 @@ export async function writeClusterRecord(
  * Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. This split lets
  * the caller detect a full disk before it stops the old cluster's servers.
  */
-export async function stageClusterRecord(
+export async function writeClusterRecordToTempFile(
   fs: FileSystem,
   stateDirectory: string,
   { state, clusterId, members }: SupervisedClusterRecord,

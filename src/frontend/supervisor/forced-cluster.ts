@@ -11,7 +11,7 @@
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { fillDefaultAddresses } from "../../leader-proxy/cluster.ts";
-import { Addresses } from "../../net/member-addresses.ts";
+import { MemberAddressBook } from "../../net/member-addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
@@ -25,17 +25,17 @@ import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
 import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
-import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
+import type { ForceNewClusterIntent } from "../../server/lifecycle/model/intent.ts";
 import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
 /**
  * Performs the outstanding steps of --force-new-cluster. `forced` is null if the frontend was started without that
  * flag. The caller must hold the frontend lock. Errors come from findBestSurvivor, forceNewCluster and setServerAside.
  */
-export async function completeForcedCluster(
+export async function runPendingForceNewClusterSteps(
   local: LocalServers,
   config: Config,
-  forced: ForcedStart | null,
+  forced: ForceNewClusterIntent | null,
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
@@ -43,17 +43,17 @@ export async function completeForcedCluster(
   if (forced === null) await mark.clear();
   else {
     await mark.throwIfRefusedBefore();
-    if (mark.isSet) mark.warnFlagIgnored(logger);
-    else await forceClusterFromSurvivor(local, config, mark, forced, graceMs);
+    if (mark.exists) mark.warnFlagIgnored(logger);
+    else await forceNewClusterFromBestSurvivor(local, config, mark, forced, graceMs);
   }
-  await adoptForcedCluster(local, graceMs);
+  await switchToSurvivorsNewCluster(local, graceMs);
 }
 
-async function forceClusterFromSurvivor(
+async function forceNewClusterFromBestSurvivor(
   local: LocalServers,
   config: Config,
   mark: ForcedStartMarker,
-  { revisionBump }: ForcedStart,
+  { revisionBump }: ForceNewClusterIntent,
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
@@ -66,7 +66,7 @@ async function forceClusterFromSurvivor(
       fs,
       stateDirectory,
       id,
-      addresses: new Addresses(config, []),
+      addresses: new MemberAddressBook(config, []),
       authenticator: local.authenticator,
       log: logger,
     },
@@ -77,7 +77,7 @@ async function forceClusterFromSurvivor(
   );
 }
 
-async function adoptForcedCluster(local: LocalServers, graceMs: number): Promise<void> {
+async function switchToSurvivorsNewCluster(local: LocalServers, graceMs: number): Promise<void> {
   const { fs, stateDirectory, logger } = local;
   const record = await readClusterRecord(fs, stateDirectory);
   const identities = await readIntactIdentities(local);

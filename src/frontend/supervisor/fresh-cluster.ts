@@ -12,9 +12,9 @@
  * leaves no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { clearDefaultAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
+import { withDefaultAddressesBlanked, type Cluster } from "../../leader-proxy/cluster.ts";
 import { waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../../leader-proxy/server-clients.ts";
+import { MemberRpcClients } from "../../leader-proxy/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
@@ -27,7 +27,7 @@ import { loadLatestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
 import type { SupervisedProcess } from "./process-table.ts";
-import { moveAllServerFiles, createOldClusterDirectory } from "./replaced-cluster.ts";
+import { moveAllServerFiles, prepareDirectoryForOldCluster } from "./replaced-cluster.ts";
 import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 
@@ -61,7 +61,7 @@ export async function replaceCluster(
   const running = await local.processes.listRunningServers();
   const vacant = newCluster.members.filter(({ id }) => !running.some((server) => server.id === id));
   await Promise.all(vacant.map(({ id }) => local.waitUntilPortFree(id)));
-  const commitRecord = await local.stageClusterRecord(newCluster, "starting");
+  const commitRecord = await local.writeClusterRecordToTempFile(newCluster, "starting");
   onClusterChanged("changing");
   let users: AuthState;
   let aside: string | null = null;
@@ -70,7 +70,7 @@ export async function replaceCluster(
     await local.processes.terminateAll(0);
     // Read the users only now, when no server can change them any more.
     users = await loadLatestUsers(fs, stateDirectory);
-    if (keepsOldFiles) aside = await createOldClusterDirectory(fs, stateDirectory, new Date());
+    if (keepsOldFiles) aside = await prepareDirectoryForOldCluster(fs, stateDirectory, new Date());
     await commitRecord();
   } catch (error) {
     await restartStoppedServers(local, running);
@@ -126,8 +126,8 @@ async function createCluster(
   signal: AbortSignal,
 ): Promise<void> {
   const { clusterId } = cluster;
-  const members = clearDefaultAddresses(cluster.members, local.addressOf);
-  const clients = new ServerClients(cluster, local.authenticator.dialer);
+  const members = withDefaultAddressesBlanked(cluster.members, local.addressOf);
+  const clients = new MemberRpcClients(cluster, local.authenticator.dialer);
   const launched: LaunchedServer[] = [];
   try {
     await eraseServers(local.fs, local.stateDirectory);
@@ -144,10 +144,10 @@ async function createCluster(
     const isLed = await waitUntil(deadline, async () => {
       signal.throwIfAborted();
       await Promise.all(launched.map((server) => server.checkRunning()));
-      return hasOneLeader(await clients.statuses(STATUS_TIMEOUT_MS));
+      return hasOneLeader(await clients.fetchAllStatuses(STATUS_TIMEOUT_MS));
     });
     if (!isLed) {
-      const roles = describeRoles(await clients.statuses(STATUS_TIMEOUT_MS));
+      const roles = describeRoles(await clients.fetchAllStatuses(STATUS_TIMEOUT_MS));
       throw new RaftKvError("unavailable", `no leader was elected in time: ${roles}`);
     }
     await local.saveClusterRecord(cluster);
@@ -164,7 +164,7 @@ async function createCluster(
  * enforces them from its first call.
  */
 function initialStateWithUsers(auth: AuthState, configuration: Configuration): InitialServerState {
-  if (auth.isInitial) return {};
+  if (auth.hasNeverChanged) return {};
   const position = { index: 1, term: 1 };
   const store = new RevisionStore();
   const state = {

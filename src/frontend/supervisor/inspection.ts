@@ -2,13 +2,13 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import {
-  FileFault,
-  toFileFault,
+  UnusableFileReason,
+  toUnusableFileReason,
   inspectServer,
   isUndamagedAndStartable,
   type ServerInspection,
 } from "../../backup/inspection.ts";
-import { listServers } from "../../engine/storage/server-files.ts";
+import { listServerIdsOnDisk } from "../../engine/storage/server-files.ts";
 import { readClusterRecord, type SupervisedClusterRecord } from "./cluster-record.ts";
 
 /** What a state directory holds: the frontend's record of the cluster, and the files of servers. */
@@ -17,7 +17,7 @@ export interface DirectoryInspection {
   /** The contents of cluster.json, or null if it is missing or unreadable. */
   readonly cluster: SupervisedClusterRecord | null;
   /** The faults that concern the whole directory, such as an unreadable cluster.json. */
-  readonly faults: readonly FileFault[];
+  readonly faults: readonly UnusableFileReason[];
   readonly servers: readonly ServerInspection[];
   /** Whether nothing is damaged, and every server would start. */
   readonly sound: boolean;
@@ -32,9 +32,9 @@ export async function inspectStateDirectory(
   stateDir: string,
   running: ReadonlySet<MemberId>,
 ): Promise<DirectoryInspection> {
-  const record = await readClusterRecord(fs, stateDir).catch(toFileFault);
-  const cluster = record instanceof FileFault ? null : record;
-  const ids = new Set([...expectedLocalServerIds(cluster), ...(await listServers(fs, stateDir))]);
+  const record = await readClusterRecord(fs, stateDir).catch(toUnusableFileReason);
+  const cluster = record instanceof UnusableFileReason ? null : record;
+  const ids = new Set([...expectedLocalServerIds(cluster), ...(await listServerIdsOnDisk(fs, stateDir))]);
   if (ids.size === 0 && record === null) {
     const advice = "name a state directory, such as raft_state, or a snapshot file";
     throw new RaftKvError(
@@ -47,7 +47,9 @@ export async function inspectStateDirectory(
     servers.push(await inspectServer(fs, stateDir, id, running.has(id)));
   }
   const faults = [
-    ...(record instanceof FileFault ? [new FileFault(describeError(record.message), record.code)] : []),
+    ...(record instanceof UnusableFileReason
+      ? [new UnusableFileReason(describeError(record.message), record.code)]
+      : []),
     ...clusterMismatches(servers, cluster),
   ];
   return {
@@ -75,7 +77,7 @@ function expectedLocalServerIds(cluster: SupervisedClusterRecord | null): readon
 function clusterMismatches(
   servers: readonly ServerInspection[],
   cluster: SupervisedClusterRecord | null,
-): readonly FileFault[] {
+): readonly UnusableFileReason[] {
   const stateFiles = servers.flatMap(({ files }) =>
     files.flatMap(({ path, content }) =>
       content?.kind === "state" ? [{ path, clusterId: content.state.identity.clusterId }] : [],
@@ -85,6 +87,7 @@ function clusterMismatches(
   return stateFiles
     .filter(({ clusterId }) => clusterId !== expected)
     .map(
-      ({ path, clusterId }) => new FileFault(`${path}: belongs to cluster ${clusterId}, not to ${expected}`),
+      ({ path, clusterId }) =>
+        new UnusableFileReason(`${path}: belongs to cluster ${clusterId}, not to ${expected}`),
     );
 }

@@ -24,13 +24,13 @@ export class LaunchedServer {
   readonly #child: Bun.Subprocess;
   readonly #logPath: string;
   /** The size of the server's log file before this start, so that errors of earlier runs are not quoted. */
-  readonly #logSizeAtLaunch: number;
+  readonly #outputFileBytesAtLaunch: number;
 
   constructor(id: MemberId, child: Bun.Subprocess, logPath: string, logStartBytes: number) {
     this.id = id;
     this.#child = child;
     this.#logPath = logPath;
-    this.#logSizeAtLaunch = logStartBytes;
+    this.#outputFileBytesAtLaunch = logStartBytes;
   }
 
   get pid(): number {
@@ -53,7 +53,7 @@ export class LaunchedServer {
   /** Returns the fatal error from the server's log: the last line that is not a JSON log entry. */
   async #readLastLoggedError(): Promise<string | null> {
     const log = Bun.file(this.#logPath);
-    const start = Math.max(this.#logSizeAtLaunch, log.size - MAX_LOG_TAIL_BYTES);
+    const start = Math.max(this.#outputFileBytesAtLaunch, log.size - MAX_LOG_TAIL_BYTES);
     const text = await log
       .slice(start)
       .text()

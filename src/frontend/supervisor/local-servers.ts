@@ -1,14 +1,14 @@
 import { resolve } from "node:path";
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { clearDefaultAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
+import { withDefaultAddressesBlanked, type Cluster } from "../../leader-proxy/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { stageClusterRecord, type SupervisedClusterRecord } from "./cluster-record.ts";
+import { writeClusterRecordToTempFile, type SupervisedClusterRecord } from "./cluster-record.ts";
 import { launchServer, type LaunchedServer } from "./launcher.ts";
 import { isPortTaken } from "./port-check.ts";
 import { ProcessTable } from "./process-table.ts";
@@ -81,16 +81,16 @@ export class LocalServers {
 
   /** Writes the cluster to cluster.json with the state "started". The file is durable when this resolves. */
   async saveClusterRecord(cluster: Cluster): Promise<void> {
-    const commit = await this.stageClusterRecord(cluster, "started");
+    const commit = await this.writeClusterRecordToTempFile(cluster, "started");
     await commit();
   }
 
   /** Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. */
-  stageClusterRecord(
+  writeClusterRecordToTempFile(
     cluster: Cluster,
     state: SupervisedClusterRecord["state"],
   ): Promise<() => Promise<void>> {
-    const members = clearDefaultAddresses(cluster.members, this.addressOf);
-    return stageClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });
+    const members = withDefaultAddressesBlanked(cluster.members, this.addressOf);
+    return writeClusterRecordToTempFile(this.fs, this.stateDirectory, { ...cluster, members, state });
   }
 }

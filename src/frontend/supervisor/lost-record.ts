@@ -1,7 +1,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Cluster } from "../../leader-proxy/cluster.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { askSeeds, type Seed } from "../seed-search.ts";
+import { askSeeds, type SeedServer } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
@@ -20,11 +20,11 @@ const STATUS_TIMEOUT_MS = 5000;
  * Rejects with RaftKvError "failedPrecondition" if the state files belong to different clusters, and with the error of
  * `readIdentities` if a state file is unreadable.
  */
-export async function findUnrecordedCluster(
+export async function findClusterWithoutClusterJson(
   dialer: Dialer,
   fs: FileSystem,
   stateDirectory: string,
-  seeds: () => Promise<readonly Seed[]>,
+  seeds: () => Promise<readonly SeedServer[]>,
   logger: Logger,
 ): Promise<Cluster | null> {
   return (
@@ -38,11 +38,11 @@ export async function findUnrecordedCluster(
  * addresses of all `ids`. With `onlyOwn`, or if one of those servers belongs to another frontend, the result has only
  * the servers that run in this frontend's state directory.
  */
-export async function adoptableSeeds(
+export async function seedsToProbeForRunningCluster(
   { processes, addressOf, authenticator }: LocalServers,
   ids: readonly MemberId[],
   onlyOwn: boolean = false,
-): Promise<readonly Seed[]> {
+): Promise<readonly SeedServer[]> {
   const statuses = onlyOwn
     ? []
     : await statusesAt(authenticator.dialer, ids.map(addressOf), STATUS_TIMEOUT_MS);
@@ -70,7 +70,7 @@ async function findClusterInStateFiles(fs: FileSystem, stateDirectory: string): 
 
 async function findClusterViaSeeds(
   dialer: Dialer,
-  seeds: readonly Seed[],
+  seeds: readonly SeedServer[],
   logger: Logger,
 ): Promise<Cluster | null> {
   const found = await askSeeds(dialer, seeds, STATUS_TIMEOUT_MS);

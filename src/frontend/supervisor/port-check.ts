@@ -1,5 +1,5 @@
 import { connect } from "node:net";
-import { createNodeDnsLookup } from "../../net/dialing/os-network.ts";
+import { createNodeJsDnsLookup } from "../../net/dialing/os-network.ts";
 
 /** The timeout for connecting to a port. A timeout counts as "in use", because a hung process still holds its port. */
 const CONNECT_TIMEOUT_MS = 500;
@@ -11,7 +11,7 @@ export async function isPortTaken(hosts: readonly string[], port: number): Promi
 
 function hasListener(host: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
-    const socket = connect({ host, port, lookup: createNodeDnsLookup() });
+    const socket = connect({ host, port, lookup: createNodeJsDnsLookup() });
     const settle = (isTaken: boolean): void => {
       clearTimeout(timer);
       socket.destroy();

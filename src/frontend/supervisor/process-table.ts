@@ -13,7 +13,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 
 /** How long a process may take to end after SIGKILL. */
-const SIGKILL_TIMEOUT_MS = 3000;
+const EXIT_TIMEOUT_AFTER_SIGKILL_MS = 3000;
 
 const isLinux = process.platform === "linux";
 
@@ -80,7 +80,7 @@ export class ProcessTable {
   async hasFullyExited({ pid, id }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
     if (line !== undefined) return this.#parseServerCommandLine(line)?.id !== id;
-    return !isLinux || (await hasReleasedFiles(pid));
+    return !isLinux || (await haveAllThreadsExited(pid));
   }
 
   /**
@@ -109,7 +109,7 @@ export class ProcessTable {
       if (await waitUntil(deadlineIn(graceMs), isGone)) return;
     }
     await this.signal(server, "SIGKILL");
-    if (await waitUntil(deadlineIn(SIGKILL_TIMEOUT_MS), isGone)) return;
+    if (await waitUntil(deadlineIn(EXIT_TIMEOUT_AFTER_SIGKILL_MS), isGone)) return;
     throw new RaftKvError("io", `server ${server.id} (process ${server.pid}) does not end after SIGKILL`);
   }
 
@@ -160,7 +160,7 @@ async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
  * Returns whether an exiting process has closed its files. An empty command line does not prove it, because Linux
  * clears the command line first. Nor does a zombie main thread, because other threads may still hold the files.
  */
-async function hasReleasedFiles(pid: number): Promise<boolean> {
+async function haveAllThreadsExited(pid: number): Promise<boolean> {
   const state = await readProcessState(pid);
   if (state === null) return true;
   if (state !== "Z" && state !== "X") return false;

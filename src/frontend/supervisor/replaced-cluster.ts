@@ -14,14 +14,14 @@ import { serverPaths } from "../../engine/storage/server-files.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
 import { clusterRecordPath } from "./cluster-record.ts";
 import { serverLogPath } from "./launcher.ts";
-import { moveServerFiles, timestampedSetAsidePath, serversWithFiles } from "./stopped-servers.ts";
+import { moveServerFilesAside, timestampedSetAsidePath, serversWithFiles } from "./stopped-servers.ts";
 import { moveFile } from "../../engine/storage/fs/removal.ts";
 
 /**
  * Creates the directory that will keep the replaced cluster, and copies cluster.json, the secret and the users files
  * into it. No server may be running. Resolves to the new directory's path, or to null if no server has data.
  */
-export async function createOldClusterDirectory(
+export async function prepareDirectoryForOldCluster(
   fs: FileSystem,
   stateDirectory: string,
   now: Date,
@@ -44,14 +44,14 @@ export async function createOldClusterDirectory(
   return aside;
 }
 
-/** Moves every server's files into the directory `aside`. Rejects with the errors of `moveServerFiles`. */
+/** Moves every server's files into the directory `aside`. Rejects with the errors of `moveServerFilesAside`. */
 export async function moveAllServerFiles(
   fs: FileSystem,
   stateDirectory: string,
   aside: string,
 ): Promise<void> {
   for (const id of await serversWithFiles(fs, stateDirectory)) {
-    await moveServerFiles(fs, stateDirectory, id, aside);
+    await moveServerFilesAside(fs, stateDirectory, id, aside);
     const log = serverLogPath(stateDirectory, id);
     if (fs.exists(log)) await moveFile(fs, log, serverLogPath(aside, id));
   }

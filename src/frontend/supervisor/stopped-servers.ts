@@ -47,7 +47,7 @@ export async function setServerAside(
   now: Date,
 ): Promise<string | null> {
   const aside = timestampedSetAsidePath(serverPaths(stateDirectory, id).directory, now);
-  return (await moveServerFiles(fs, stateDirectory, id, aside)) ? aside : null;
+  return (await moveServerFilesAside(fs, stateDirectory, id, aside)) ? aside : null;
 }
 
 /** Returns the timestamped path to which a replaced directory is moved. */
@@ -56,7 +56,7 @@ export function timestampedSetAsidePath(path: string, now: Date): string {
 }
 
 /** Moves a server's files into the directory `aside`, beginning with the state file. Resolves to whether there were any files. */
-export async function moveServerFiles(
+export async function moveServerFilesAside(
   fs: FileSystem,
   stateDirectory: string,
   id: MemberId,

@@ -8,25 +8,25 @@ import {
   type Cluster,
 } from "../../leader-proxy/cluster.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../../leader-proxy/server-clients.ts";
+import { MemberRpcClients } from "../../leader-proxy/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";
-import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
+import { MAX_MEMBERS, findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
-import { completeForcedCluster } from "./forced-cluster.ts";
+import { runPendingForceNewClusterSteps } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
 import { LaunchedServer } from "./launcher.ts";
 import { LocalServers, type LocalServersOptions } from "./local-servers.ts";
-import { findUnrecordedCluster, adoptableSeeds } from "./lost-record.ts";
+import { findClusterWithoutClusterJson, seedsToProbeForRunningCluster } from "./lost-record.ts";
 import type { SupervisedProcess } from "./process-table.ts";
 import { hasStateFile, setServerAside } from "./stopped-servers.ts";
 import { checkOtherVotersReady } from "./server-statuses.ts";
-import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
+import type { ForceNewClusterIntent } from "../../server/lifecycle/model/intent.ts";
 
 export interface SupervisorTimings {
   /** The timeout of StartRaft. It must be below the 15 s that the API promises. */
-  readonly startRaftTimeoutMs: number;
+  readonly startRaftRpcTimeoutMs: number;
   /** How long a server may take to end after SIGTERM, before SIGKILL. */
   readonly sigtermGraceMs: number;
   /** How long the port of a server may stay in use after the server was killed. */
@@ -34,7 +34,7 @@ export interface SupervisorTimings {
 }
 
 const DEFAULT_TIMINGS: SupervisorTimings = {
-  startRaftTimeoutMs: 14_000,
+  startRaftRpcTimeoutMs: 14_000,
   sigtermGraceMs: 3000,
   portReleaseTimeoutMs: 3000,
 };
@@ -87,25 +87,25 @@ export class Supervisor {
   /**
    * Takes over the cluster of an earlier frontend. Resolves to that cluster, or to null if there is none. Rejects with
    * RaftKvError if another frontend supervises the directory, if cluster.json is unreadable, or if
-   * `findUnrecordedCluster` or `completeForcedCluster` fails.
+   * `findClusterWithoutClusterJson` or `runPendingForceNewClusterSteps` fails.
    */
-  adoptExistingCluster(forced: ForcedStart | null = null): Promise<Cluster | null> {
+  adoptExistingCluster(forced: ForceNewClusterIntent | null = null): Promise<Cluster | null> {
     return this.#runExclusive(async () => {
       const { config, fs, logger } = this.#options;
       const { stateDirectory, addressOf } = this.#localServers;
       await this.#lock.take();
-      await completeForcedCluster(this.#localServers, config, forced, this.#timings.sigtermGraceMs);
+      await runPendingForceNewClusterSteps(this.#localServers, config, forced, this.#timings.sigtermGraceMs);
       const record = await readClusterRecord(fs, stateDirectory);
       if (record?.state === "starting") {
         logger.warn("an earlier StartRaft did not finish: call it again", { ...record });
         return null;
       }
 
-      const seeds = (): ReturnType<typeof adoptableSeeds> =>
-        adoptableSeeds(this.#localServers, config.seedServerIds, this.#options.sharesMachine);
+      const seeds = (): ReturnType<typeof seedsToProbeForRunningCluster> =>
+        seedsToProbeForRunningCluster(this.#localServers, config.seedServerIds, this.#options.sharesMachine);
       const found =
         record ??
-        (await findUnrecordedCluster(
+        (await findClusterWithoutClusterJson(
           this.#localServers.authenticator.dialer,
           fs,
           stateDirectory,
@@ -135,7 +135,7 @@ export class Supervisor {
   }
 
   #replaceCluster(servers: number, keepsFiles: boolean): Promise<string | null> {
-    const deadline = deadlineIn(this.#timings.startRaftTimeoutMs);
+    const deadline = deadlineIn(this.#timings.startRaftRpcTimeoutMs);
     return this.#runExclusive(async () => {
       if (!Number.isSafeInteger(servers) || servers < 1 || servers > MAX_MEMBERS) {
         const what = `a cluster has 1 to ${MAX_MEMBERS} servers, not ${servers}`;
@@ -143,7 +143,7 @@ export class Supervisor {
       }
       const next = newCluster(randomUUID(), servers, this.#localServers.addressOf);
       for (const { id } of next.members) this.#localServers.requireValidPort(id);
-      if (remainingMs(deadline) < this.#timings.startRaftTimeoutMs / 2) {
+      if (remainingMs(deadline) < this.#timings.startRaftRpcTimeoutMs / 2) {
         throw new RaftKvError("unavailable", "another operation took too long: try again");
       }
       await this.#lock.take();
@@ -178,7 +178,7 @@ export class Supervisor {
         await this.#localServers.processes.terminate(server, kill ? 0 : this.#timings.sigtermGraceMs);
         return;
       }
-      const clients = new ServerClients(cluster, this.#localServers.authenticator.dialer);
+      const clients = new MemberRpcClients(cluster, this.#localServers.authenticator.dialer);
       if ((await clients.status(id, STATUS_TIMEOUT_MS).finally(() => clients.close())) === null) return;
       throw new RaftKvError(
         "failedPrecondition",
@@ -293,7 +293,7 @@ export class Supervisor {
   async #ensureServing(id: MemberId, launched: LaunchedServer | null, deadline: Deadline): Promise<boolean> {
     const { clusterId } = await this.#runExclusive(async () => this.#requireClusterForLocalServer(id));
     const address = this.#localServers.addressOf(id);
-    const clients = new ServerClients(
+    const clients = new MemberRpcClients(
       { clusterId, members: [{ id, address, voter: false }] },
       this.#localServers.authenticator.dialer,
     );
@@ -326,7 +326,7 @@ export class Supervisor {
     const running = await this.#findProcess(id);
     if (running !== undefined) return running;
     const { members } = cluster;
-    const isMember = memberOf(members, id) !== null;
+    const isMember = findMemberById(members, id) !== null;
     if (!isMember && members.length >= MAX_MEMBERS) {
       const what = `the cluster has ${members.length} servers already: remove one before server ${id} is added`;
       throw new RaftKvError("failedPrecondition", what);
@@ -350,7 +350,7 @@ export class Supervisor {
     if (this.#cluster === null) throw new RaftKvError("noCluster", NO_CLUSTER_MESSAGE);
     this.#localServers.requireValidPort(id);
     const here = this.#localServers.addressOf(id);
-    const address = memberOf(this.#cluster.members, id)?.address ?? here;
+    const address = findMemberById(this.#cluster.members, id)?.address ?? here;
     if (address === here) return this.#cluster;
     const what = `server ${id} is at ${address}, not at ${here}: start it there`;
     throw new RaftKvError("failedPrecondition", what);
@@ -359,13 +359,13 @@ export class Supervisor {
   /** Returns the cluster if server `id` can be replaced now. Throws RaftKvError otherwise. */
   async #checkReplaceable(id: MemberId): Promise<Cluster> {
     const cluster = this.#requireClusterForLocalServer(id);
-    if (memberOf(cluster.members, id) === null) {
+    if (findMemberById(cluster.members, id) === null) {
       const what = `server ${id} is not in the cluster (${describeMembers(cluster)})`;
       throw new RaftKvError("failedPrecondition", `${what}: start it (raftkv start-server ${id}) to add it`);
     }
     await this.#lock.take();
-    const clients = new ServerClients(cluster, this.#localServers.authenticator.dialer);
-    const statuses = await clients.statuses(PEER_STATUS_TIMEOUT_MS).finally(() => clients.close());
+    const clients = new MemberRpcClients(cluster, this.#localServers.authenticator.dialer);
+    const statuses = await clients.fetchAllStatuses(PEER_STATUS_TIMEOUT_MS).finally(() => clients.close());
     const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
     const hasEnded = async (): Promise<boolean> => (await this.#findProcess(id)) === undefined;
     if (isAnswering || !(await waitUntil(deadlineIn(KILLED_PROCESS_EXIT_WAIT_MS), hasEnded))) {

@@ -11,14 +11,14 @@ import type { ClientConnection } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
 import { verifyPeerIdentity } from "./identity-check.ts";
 import type { Network, DialRoute } from "./network.ts";
-import type { DialSuccess, PeerDialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
+import type { DialSuccess, PeerDialFailure, IdentityCheckResult, ClusterAndMemberId } from "./outcome.ts";
 
 /**
  * The delay before the host's next IP address is dialed. It is shorter than in RFC 8305, so that a status request can
  * get past two dead addresses before it times out.
  */
 const NEXT_ADDRESS_DELAY_MS = 150;
-const CLOSE_REASON_NOT_NEEDED = "the connection is not needed any more";
+const UNNEEDED_CONNECTION_MESSAGE = "the connection is not needed any more";
 
 export interface DialPlan {
   readonly route: DialRoute;
@@ -26,15 +26,15 @@ export interface DialPlan {
   /** The connect timeout for each address. */
   readonly timeoutMs: number;
   /** The member that must answer, or null to accept any process. */
-  readonly expectedMember: MemberIdentity | null;
+  readonly expectedMember: ClusterAndMemberId | null;
   /** Returns the IP addresses to try, best first, given the host's resolved addresses. */
-  readonly candidateIps: (resolved: readonly string[]) => readonly string[];
+  readonly chooseIpsToTry: (resolved: readonly string[]) => readonly string[];
   /** Called when an address turns out to belong to a different member. */
-  readonly onWrongMember: (member: MemberIdentity, ip: string) => void;
+  readonly onWrongMember: (member: ClusterAndMemberId, ip: string) => void;
   /** Called when TLS fails at an address, which may mean that the address now belongs to another member. */
   readonly onTlsFailure: (ip: string) => void;
   /** Called once, asynchronously, unless the dial is cancelled. */
-  readonly done: (outcome: DialSuccess | PeerDialFailure) => void;
+  readonly onDone: (outcome: DialSuccess | PeerDialFailure) => void;
 }
 
 export class Dial {
@@ -63,7 +63,9 @@ export class Dial {
   }
 
   get #needsNoDnsLookup(): boolean {
-    return this.#plan.route.reverseConnection !== null || this.#network.resolver.isAddress(this.#host);
+    return (
+      this.#plan.route.connectionOpenedByPeer !== null || this.#network.resolver.needsNoLookup(this.#host)
+    );
   }
 
   #refreshDns(): void {
@@ -81,14 +83,14 @@ export class Dial {
     // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
     const resolved =
       this.#plan.expectedMember === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
-    const candidates = this.#needsNoDnsLookup ? [this.#host] : this.#plan.candidateIps(resolved);
+    const candidates = this.#needsNoDnsLookup ? [this.#host] : this.#plan.chooseIpsToTry(resolved);
     const next = candidates.find((ip) => !this.#outcomeByIp.has(ip));
     this.#nextAttemptTimer?.cancel();
     if (next !== undefined) this.#dialIp(next);
     const isConnecting = [...this.#outcomeByIp.values()].includes(null);
     if (!isConnecting && !this.#shouldWaitForDns(lookupWaitMs)) {
       this.#nextAttemptTimer = clock.setTimer(0, () =>
-        this.#end(this.#unverifiedConnection() ?? this.#combinedFailure()),
+        this.#end(this.#connectionToUnidentifiedPeer() ?? this.#combinedFailure()),
       );
     } else if (!this.#needsNoDnsLookup) {
       this.#nextAttemptTimer = clock.setTimer(
@@ -127,7 +129,7 @@ export class Dial {
           : {
               ...outcome,
               connection,
-              ip: route.reverseConnection === null ? ip : null,
+              ip: route.connectionOpenedByPeer === null ? ip : null,
               beganAtMs,
               roundTripMs: clock.nowMs() - readyAtMs,
             },
@@ -163,7 +165,7 @@ export class Dial {
    * expected member, which has no identity while it has no data. It must still receive its cluster's calls, or it could
    * bootstrap a second cluster.
    */
-  #unverifiedConnection(): DialSuccess | undefined {
+  #connectionToUnidentifiedPeer(): DialSuccess | undefined {
     return this.#outcomeByIp
       .values()
       .filter((each) => each !== null && "connection" in each)
@@ -188,7 +190,7 @@ export class Dial {
 
   #end(outcome: DialSuccess | PeerDialFailure): void {
     this.#cleanUp("connection" in outcome ? outcome.connection : null);
-    this.#plan.done(outcome);
+    this.#plan.onDone(outcome);
   }
 
   #cleanUp(kept: ClientConnection | null): void {
@@ -196,6 +198,6 @@ export class Dial {
     this.#nextAttemptTimer?.cancel();
     this.#unsubscribeLookup?.();
     for (const connection of this.#connections)
-      if (connection !== kept) connection.close(CLOSE_REASON_NOT_NEEDED);
+      if (connection !== kept) connection.close(UNNEEDED_CONNECTION_MESSAGE);
   }
 }

@@ -2,26 +2,26 @@
  * Verifies which member is behind a new connection, before any other call uses the connection (rule N2 in RULES.md).
  * The check calls Status, which all releases serve.
  */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
-import { UnaryResponse } from "../grpc/client/unary-call.ts";
+import { UnaryResponseHandler } from "../grpc/client/unary-call.ts";
 import { HTTP2_REQUIRED_ERROR, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
 import type { Network } from "./network.ts";
-import type { PeerDialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
+import type { PeerDialFailure, IdentityCheckResult, ClusterAndMemberId } from "./outcome.ts";
 
 const MAX_STATUS_BYTES = 4 * 1024 * 1024;
 
 export function verifyPeerIdentity(
   network: Pick<Network, "newCall">,
   connection: ClientConnection,
-  wanted: MemberIdentity,
+  wanted: ClusterAndMemberId,
   timeoutMs: number,
   done: (outcome: IdentityCheckResult | PeerDialFailure) => void,
 ): void {
-  const { path, frameRequestZeroCopy, responseDeserialize } = defined(
+  const { path, frameRequestZeroCopy, responseDeserialize } = requireDefined(
     services.KeyValueStore["Status"],
     "Status",
   );
@@ -32,7 +32,7 @@ export function verifyPeerIdentity(
       return { cause: "wrongMember", detail: "another program answers" };
     }
   };
-  const response = new UnaryResponse((answer, end) =>
+  const response = new UnaryResponseHandler((answer, end) =>
     done(answer === null ? classifyStatusError(end) : read(answer)),
   );
   const call = network.newCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
@@ -42,7 +42,7 @@ export function verifyPeerIdentity(
 
 function checkReportedIdentity(
   { clusterId, id, processId = "" }: ServerStatus,
-  wanted: MemberIdentity,
+  wanted: ClusterAndMemberId,
 ): IdentityCheckResult | PeerDialFailure {
   if (clusterId === "") return { processId: null };
   if (clusterId === wanted.clusterId && id === wanted.id) return { processId };

@@ -12,7 +12,7 @@ export interface ResolverConfig {
   /** A name with fewer dots is tried in the search domains first. */
   readonly ndots: number;
   /** Whether the system also resolves names by other means than the hosts file and plain DNS, such as mDNS or LDAP. */
-  readonly hasOtherNameServices: boolean;
+  readonly usesMoreThanHostsFileAndDns: boolean;
 }
 
 export function readResolverConfig(
@@ -37,7 +37,7 @@ export function readResolverConfig(
     servers: servers.length > 0 ? servers : ["127.0.0.1"],
     search: (domains ?? [hostname().replace(/^[^.]*\.?/, "")]).map(normalizeHostName).filter(Boolean),
     ndots: Number(ndots ?? 1),
-    hasOtherNameServices:
+    usesMoreThanHostsFileAndDns:
       options.includes("use-vc") || sources.some((each) => !/^(?:files$|dns$|\[)/.test(each)),
   };
 }

@@ -4,7 +4,7 @@ import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectCallback } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
-import type { IdleConnectionEnd } from "../grpc/client/client-hold.ts";
+import type { IdleConnectionEndReason } from "../grpc/client/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { Peers } from "./peer.ts";
 import type { Resolver } from "./resolver.ts";
@@ -16,7 +16,7 @@ export interface DialRoute {
   /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
   /** A connection that the peer opened so that this process can call the peer. If set, it is used instead of dialing. */
-  readonly reverseConnection: ByteStream | null;
+  readonly connectionOpenedByPeer: ByteStream | null;
 }
 
 export interface Network {
@@ -31,6 +31,10 @@ export interface Network {
     done: ConnectCallback,
   ): ClientConnection;
   /** Holds an idle connection to detect the peer's exit (`monitorIdleConnection`). Returns a function that closes it. */
-  openIdleConnection(route: DialRoute, ip: string, onEnd: (end: IdleConnectionEnd) => void): () => void;
+  connectToDetectPeerExit(
+    route: DialRoute,
+    ip: string,
+    onEnd: (end: IdleConnectionEndReason) => void,
+  ): () => void;
   newCall(...parts: ConstructorParameters<typeof ClientCall>): ClientCall;
 }

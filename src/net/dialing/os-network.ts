@@ -21,7 +21,7 @@ export const OS_NETWORK: Network = {
   peers: new Peers(systemClock),
   connect: (route, ip, settings, timeoutMs, done) =>
     new SocketConnection(openByteStream(route, ip), route.address, settings, timeoutMs, done),
-  openIdleConnection: (route, ip, onEnd) => monitorIdleConnection(openByteStream(route, ip), onEnd),
+  connectToDetectPeerExit: (route, ip, onEnd) => monitorIdleConnection(openByteStream(route, ip), onEnd),
   newCall: (handler, options, maxMessageBytes, onTimeout) =>
     new ClientCall(handler, options, maxMessageBytes, onTimeout),
 };
@@ -30,8 +30,8 @@ export const OS_NETWORK: Network = {
 const reverseLookups = new Map<string, Promise<readonly string[]>>();
 
 export const OS_NAME_SERVICE: NameService = {
-  addressesOf: async (name) => (name === "localhost" ? ["127.0.0.1", "::1"] : resolver.resolve(name)),
-  namesOf(address) {
+  lookUp: async (name) => (name === "localhost" ? ["127.0.0.1", "::1"] : resolver.resolve(name)),
+  reverseLookUp(address) {
     const found =
       reverseLookups.get(address) ??
       systemNameResolver.reverseLookUp(address).finally(() => reverseLookups.delete(address));
@@ -41,7 +41,7 @@ export const OS_NAME_SERVICE: NameService = {
 };
 
 /** Returns a DNS lookup function for the `lookup` option of `node:net`, backed by RaftKV's resolver. */
-export function createNodeDnsLookup(): LookupFunction {
+export function createNodeJsDnsLookup(): LookupFunction {
   return (host, { all }, done) => {
     const answer = (addresses: readonly string[]): void => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
@@ -50,10 +50,10 @@ export function createNodeDnsLookup(): LookupFunction {
         done(Object.assign(new Error(resolver.lookupErrorFor(host) ?? host), { code: "ENOTFOUND" }), []);
       else done(null, all === true ? found : first.address, first.family);
     };
-    void OS_NAME_SERVICE.addressesOf(host).then(answer);
+    void OS_NAME_SERVICE.lookUp(host).then(answer);
   };
 }
 
-function openByteStream({ address, tls, reverseConnection }: DialRoute, ip: string): ByteStream {
-  return reverseConnection ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
+function openByteStream({ address, tls, connectionOpenedByPeer }: DialRoute, ip: string): ByteStream {
+  return connectionOpenedByPeer ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
 }

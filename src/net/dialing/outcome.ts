@@ -2,7 +2,7 @@
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ClientConnection, ConnectFailure } from "../grpc/client/connector.ts";
 
-export interface MemberIdentity {
+export interface ClusterAndMemberId {
   readonly clusterId: string;
   readonly id: MemberId;
 }
@@ -11,7 +11,7 @@ export interface PeerDialFailure {
   readonly cause: ConnectFailure["cause"] | "noAddress" | "wrongMember";
   readonly detail: string;
   /** The member that answered instead of the expected one. */
-  readonly actualMember?: MemberIdentity;
+  readonly actualMember?: ClusterAndMemberId;
 }
 
 export interface IdentityCheckResult {

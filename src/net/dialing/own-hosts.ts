@@ -18,7 +18,7 @@ export async function resolveAndListen(
   listen: (addresses: readonly string[]) => Promise<number>,
 ): Promise<number> {
   const [name, ...further] = hosts;
-  if (name === undefined || resolver.isAddress(name)) return listen(hosts);
+  if (name === undefined || resolver.needsNoLookup(name)) return listen(hosts);
   const giveUpAtMs = clock.nowMs() + DNS_PROPAGATION_TIMEOUT_MS;
   for (let attempt = 1; ; attempt++) {
     const addresses = await resolver.resolve(name);

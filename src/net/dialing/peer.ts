@@ -14,7 +14,7 @@
  * open.
  */
 import { msUntilNextPoll, type Clock } from "../../base/clock.ts";
-import type { DialSuccess, PeerDialFailure, MemberIdentity } from "./outcome.ts";
+import type { DialSuccess, PeerDialFailure, ClusterAndMemberId } from "./outcome.ts";
 
 const LIVENESS_CHECK_INTERVAL_MS = 250;
 /** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
@@ -27,7 +27,7 @@ const IDLE_PING_INTERVAL_MS = 2000;
  * If a peer has not confirmed its identity, it is dialed again after this delay. Meanwhile its process may have become
  * a different member, or DNS may have changed.
  */
-const UNVERIFIED_REDIAL_DELAY_MS = 400;
+const REDIAL_UNIDENTIFIED_PEER_AFTER_MS = 400;
 
 interface MonitoredConnection extends DialSuccess {
   readonly connectedAtMs: number;
@@ -43,7 +43,7 @@ export class Peer {
   /** The newest connection on which the member confirmed its identity. */
   lastVerifiedDial: DialSuccess | null = null;
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
-  suggestedIp: string | null = null;
+  observedIpNotInDns: string | null = null;
   /**
    * Further IP addresses to try while this member is unreachable. An address is added when a dial to any member fails
    * there with a TLS error, because it may now belong to this member. The set is cleared when this member answers.
@@ -86,11 +86,11 @@ export class Peer {
    * Returns the IP addresses to dial, best first. Guesses that DNS does not confirm may lead to a different member, so
    * they are included only if the caller verifies the peer's identity.
    */
-  candidateIps(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
+  chooseIpsToTry(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
     const strays = this.lastDialFailure?.cause === "tls" ? this.fallbackIps : [];
-    const guesses = verifiesIdentity ? [this.suggestedIp, last, ...strays] : [];
+    const guesses = verifiesIdentity ? [this.observedIpNotInDns, last, ...strays] : [];
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }
 
@@ -122,27 +122,30 @@ export class Peer {
     for (const watched of this.#connections) {
       const { connection, lastPingAtMs } = watched;
       if (connection.isClosed) this.#connections.delete(watched);
-      else if (connection.lastReceivedAtMs > lastPingAtMs) this.#checkResponsiveConnection(watched, nowMs);
+      else if (connection.lastReceivedAtMs > lastPingAtMs) this.#pingOrRedialIfDue(watched, nowMs);
       else this.#checkUnansweredPing(watched, lastPingAtMs, nowMs);
     }
   }
 
-  #checkResponsiveConnection(watched: MonitoredConnection, nowMs: number): void {
-    const { lastReceivedAtMs, isSilentSinceLastCall } = watched.connection;
+  #pingOrRedialIfDue(watched: MonitoredConnection, nowMs: number): void {
+    const { lastReceivedAtMs, isServerSilentSinceLastCallBegan } = watched.connection;
     if (watched.processId !== null && lastReceivedAtMs > this.#lastDialFailureAtMs)
       this.lastDialFailure = null;
-    if (nowMs - lastReceivedAtMs >= (isSilentSinceLastCall ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS))
-      ping(watched, nowMs);
-    if (watched.processId === null && nowMs - watched.connectedAtMs >= UNVERIFIED_REDIAL_DELAY_MS)
+    if (
+      nowMs - lastReceivedAtMs >=
+      (isServerSilentSinceLastCallBegan ? pingTimeoutOf(watched) : IDLE_PING_INTERVAL_MS)
+    )
+      pingUnlessAwaitingReply(watched, nowMs);
+    if (watched.processId === null && nowMs - watched.connectedAtMs >= REDIAL_UNIDENTIFIED_PEER_AFTER_MS)
       watched.reconnect();
   }
 
   #checkUnansweredPing(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
     const timeoutMs = pingTimeoutOf(watched);
-    if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequest) return;
+    if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequestInFlight) return;
     const newerConnection = this.#connections.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
     if (newerConnection === undefined) {
-      for (const other of this.#connections) ping(other, nowMs);
+      for (const other of this.#connections) pingUnlessAwaitingReply(other, nowMs);
       watched.reconnect();
     } else if (
       nowMs - pingedAtMs >= MIN_SILENCE_BEFORE_CLOSE_MS &&
@@ -171,7 +174,7 @@ function pingTimeoutOf({ roundTripMs }: MonitoredConnection): number {
   return Math.min(Math.max(2 * roundTripMs, MIN_PING_TIMEOUT_MS), MAX_PING_TIMEOUT_MS);
 }
 
-function ping(watched: MonitoredConnection, nowMs: number): void {
+function pingUnlessAwaitingReply(watched: MonitoredConnection, nowMs: number): void {
   if (watched.lastPingAtMs >= watched.connection.lastReceivedAtMs || watched.connection.isClosed) return;
   watched.lastPingAtMs = nowMs;
   watched.connection.ping();
@@ -181,7 +184,7 @@ function ping(watched: MonitoredConnection, nowMs: number): void {
 export class Peers {
   readonly #clock: Clock;
   readonly #byAddress = new Map<string, Peer>();
-  readonly #byIdentity = new Map<string, Peer>();
+  readonly #peersByMemberIdentity = new Map<string, Peer>();
   #isLivenessCheckScheduled = false;
 
   constructor(clock: Clock) {
@@ -193,21 +196,21 @@ export class Peers {
     return this.#byAddress.get(address) ?? null;
   }
 
-  registerMember(member: MemberIdentity, address: string): Peer {
+  registerMember(member: ClusterAndMemberId, address: string): Peer {
     const peer = this.getByAddress(address) ?? new Peer(this.#clock, () => this.#scheduleLivenessCheck());
     this.#byAddress.set(address, peer);
-    this.#byIdentity.set(memberIdentityKey(member), peer);
+    this.#peersByMemberIdentity.set(memberIdentityKey(member), peer);
     return peer;
   }
 
   /** Records a fallback IP address, which is tried when the member's resolved addresses fail. */
-  suggestIp(member: MemberIdentity, ip: string): void {
-    const peer = this.#byIdentity.get(memberIdentityKey(member));
-    if (peer !== undefined) peer.suggestedIp = ip;
+  suggestIp(member: ClusterAndMemberId, ip: string): void {
+    const peer = this.#peersByMemberIdentity.get(memberIdentityKey(member));
+    if (peer !== undefined) peer.observedIpNotInDns = ip;
   }
 
   /** Records `ip` as a fallback address for every unreachable member. Use it when it is unknown which member runs at `ip`. */
-  suggestIpToAll(ip: string): void {
+  addFallbackIpToUnreachablePeers(ip: string): void {
     for (const peer of this.#byAddress.values())
       if (!peer.isReachable && peer.fallbackIps.size < this.#byAddress.size) peer.fallbackIps.add(ip);
   }
@@ -225,6 +228,6 @@ export class Peers {
   }
 }
 
-function memberIdentityKey({ clusterId, id }: MemberIdentity): string {
+function memberIdentityKey({ clusterId, id }: ClusterAndMemberId): string {
   return `${clusterId} ${id}`;
 }

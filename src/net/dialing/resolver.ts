@@ -6,13 +6,13 @@
 import type { Clock } from "../../base/clock.ts";
 
 /** One or more IP addresses, or an error message. */
-export type LookupResult = readonly string[] | string;
+export type IpsOrErrorMessage = readonly string[] | string;
 
-export interface NameSource {
+export interface NameLookupBackend {
   /** Returns whether a host needs no lookup. */
-  isAddress(host: string): boolean;
+  needsNoLookup(host: string): boolean;
   /** Resolves a host name. Never rejects, and enforces its own deadline. */
-  lookUp(name: string): Promise<LookupResult>;
+  lookUp(name: string): Promise<IpsOrErrorMessage>;
 }
 
 /**
@@ -21,7 +21,7 @@ export interface NameSource {
  */
 const CACHE_TTL_MS = 500;
 /** How long to wait for a DNS lookup before falling back to the cached addresses. */
-const STALE_FALLBACK_DELAY_MS = 200;
+const WAIT_BEFORE_USING_CACHED_IPS_MS = 200;
 /** `lookupErrorFor` reports a DNS lookup as unanswered once it has taken this long. */
 const SLOW_LOOKUP_THRESHOLD_MS = 2000;
 
@@ -34,22 +34,22 @@ interface CacheEntry {
 }
 
 export class Resolver {
-  readonly #source: NameSource;
+  readonly #lookupBackend: NameLookupBackend;
   readonly #clock: Clock;
   readonly #cacheByHost = new Map<string, CacheEntry>();
 
-  constructor(source: NameSource, clock: Clock) {
-    this.#source = source;
+  constructor(source: NameLookupBackend, clock: Clock) {
+    this.#lookupBackend = source;
     this.#clock = clock;
   }
 
-  isAddress(host: string): boolean {
-    return this.#source.isAddress(host);
+  needsNoLookup(host: string): boolean {
+    return this.#lookupBackend.needsNoLookup(host);
   }
 
   /** Returns the host's IP addresses from its last successful lookup, however old they are. */
   cachedAddresses(host: string): readonly string[] {
-    return this.isAddress(host) ? [host] : this.#getOrCreateEntry(host).addresses;
+    return this.needsNoLookup(host) ? [host] : this.#getOrCreateEntry(host).addresses;
   }
 
   /** Returns a description of the host's failed or slow DNS lookup, or null if lookups work. */
@@ -70,7 +70,7 @@ export class Resolver {
    * no lookup is needed.
    */
   refresh(host: string, onEnd: () => void): (() => void) | null {
-    if (this.isAddress(host)) return null;
+    if (this.needsNoLookup(host)) return null;
     const name = this.#getOrCreateEntry(host);
     if (this.#clock.nowMs() - name.lastLookupAtMs < CACHE_TTL_MS) return null;
     const { waiters } = (name.pendingLookup ??= this.#startLookup(host, name));
@@ -86,7 +86,7 @@ export class Resolver {
     const name = this.#cacheByHost.get(host);
     if (!name?.pendingLookup) return 0;
     if (name.addresses.length === 0) return Infinity;
-    return Math.max(0, name.pendingLookup.beganAtMs + STALE_FALLBACK_DELAY_MS - this.#clock.nowMs());
+    return Math.max(0, name.pendingLookup.beganAtMs + WAIT_BEFORE_USING_CACHED_IPS_MS - this.#clock.nowMs());
   }
 
   /**
@@ -128,14 +128,14 @@ export class Resolver {
 
   #startLookup(host: string, name: CacheEntry): NonNullable<CacheEntry["pendingLookup"]> {
     const waiters = new Set<() => void>();
-    const ended = (result: LookupResult): void => {
+    const ended = (result: IpsOrErrorMessage): void => {
       name.lastLookupError = typeof result === "string" ? `the DNS lookup of ${host} fails: ${result}` : null;
       if (typeof result !== "string") name.addresses = result;
       name.lastLookupAtMs = this.#clock.nowMs();
       name.pendingLookup = null;
       for (const waiter of waiters) waiter();
     };
-    void this.#source.lookUp(host).then(ended);
+    void this.#lookupBackend.lookUp(host).then(ended);
     return { beganAtMs: this.#clock.nowMs(), waiters };
   }
 }

@@ -12,7 +12,7 @@ import {
   applySearchDomains,
   type ResolverConfig,
 } from "./name-files.ts";
-import type { LookupResult, NameSource } from "./resolver.ts";
+import type { IpsOrErrorMessage, NameLookupBackend } from "./resolver.ts";
 
 const LOOKUP_TIMEOUT_MS = 10_000;
 /** The next name server is asked after this time, while the earlier ones may still answer. */
@@ -25,7 +25,7 @@ const AAAA_WAIT_MS = 50;
 const NO_SUCH_NAME_MESSAGE = "the name does not exist";
 const NO_RECORD_CODES: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
 
-export class SystemNameResolver implements NameSource {
+export class SystemNameResolver implements NameLookupBackend {
   readonly #readConfig: () => ResolverConfig;
 
   constructor(readFiles: () => ResolverConfig = readResolverConfig) {
@@ -33,11 +33,11 @@ export class SystemNameResolver implements NameSource {
   }
 
   /** Returns whether `host` needs no lookup. "localhost" always means 127.0.0.1 (`localhostToIpv4`). */
-  isAddress(host: string): boolean {
+  needsNoLookup(host: string): boolean {
     return host === "localhost" || isIP(host) !== 0 || isSocketPath(host);
   }
 
-  async lookUp(name: string): Promise<LookupResult> {
+  async lookUp(name: string): Promise<IpsOrErrorMessage> {
     if (process.platform === "darwin") return lookUpOnMacOs(name);
     const files = this.#readConfig();
     const listed = files.hosts.filter(({ names }) => names.includes(normalizeHostName(name)));
@@ -49,7 +49,7 @@ export class SystemNameResolver implements NameSource {
     const result = await queryNameServers(files, (client) =>
       queryUntilFound(applySearchDomains(name, files), (each) => addressesOf(client, each)),
     );
-    return typeof result === "string" && files.hasOtherNameServices
+    return typeof result === "string" && files.usesMoreThanHostsFileAndDns
       ? ((await lookUpWithGetent(name)) ?? result)
       : result;
   }
@@ -83,9 +83,9 @@ export class SystemNameResolver implements NameSource {
 async function queryNameServers(
   { servers }: ResolverConfig,
   ask: (client: DnsClient) => Promise<readonly string[]>,
-): Promise<LookupResult> {
+): Promise<IpsOrErrorMessage> {
   using cleanUp = new DisposableStack();
-  const { promise, resolve } = Promise.withResolvers<LookupResult>();
+  const { promise, resolve } = Promise.withResolvers<IpsOrErrorMessage>();
   const after = (ms: number, action: () => void): void => {
     if (!cleanUp.disposed) cleanUp.adopt(setTimeout(action, ms), clearTimeout);
   };
@@ -182,7 +182,7 @@ async function lookUpWithGetent(name: string): Promise<readonly string[] | null>
  * Resolves a name with the system resolver of macOS, which blocks no thread. The name servers cannot be queried
  * directly, because macOS does not list them in /etc.
  */
-function lookUpOnMacOs(name: string): Promise<LookupResult> {
+function lookUpOnMacOs(name: string): Promise<IpsOrErrorMessage> {
   return lookup(name, { all: true }).then(
     (found) => found.map(({ address }) => address),
     (error: unknown) =>

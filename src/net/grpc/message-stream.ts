@@ -24,9 +24,9 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   abstract readonly call: StreamingCall;
   #unreadMessages: Buffer[] = [];
   /** "complete" after the peer's last message, the error if the call failed, and null until then. */
-  #inboundEnd: "complete" | GrpcError | null = null;
+  #inboundEndReason: "complete" | GrpcError | null = null;
   #wakeReader = (): void => {};
-  #drainWaiters: (() => void)[] = [];
+  #writersAwaitingDrain: (() => void)[] = [];
 
   /** Yields the peer's messages. Throws GrpcError if the call ends before the peer has sent its last one. */
   async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
@@ -45,8 +45,8 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
         yield message;
       }
       if (this.#unreadMessages.length > 0) continue;
-      if (this.#inboundEnd === "complete") return;
-      if (this.#inboundEnd !== null) throw this.#inboundEnd;
+      if (this.#inboundEndReason === "complete") return;
+      if (this.#inboundEndReason !== null) throw this.#inboundEndReason;
       this.call.replenishWindow();
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     }
@@ -61,9 +61,10 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   /** Resolves when the send queue is empty, and rejects if the call fails. */
   async waitUntilDrained(): Promise<void> {
     for (;;) {
-      if (this.#inboundEnd !== null && this.#inboundEnd !== "complete") throw this.#inboundEnd;
+      if (this.#inboundEndReason !== null && this.#inboundEndReason !== "complete")
+        throw this.#inboundEndReason;
       if (this.call.isDrained) return;
-      await new Promise<void>((resolve) => this.#drainWaiters.push(resolve));
+      await new Promise<void>((resolve) => this.#writersAwaitingDrain.push(resolve));
     }
   }
 
@@ -74,14 +75,14 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   }
 
   onDrained(): void {
-    const writers = this.#drainWaiters;
-    this.#drainWaiters = [];
+    const writers = this.#writersAwaitingDrain;
+    this.#writersAwaitingDrain = [];
     for (const wake of writers) wake();
   }
 
   /** Ends the incoming messages, and wakes all waiters. Called when the peer has sent its last message or the call has failed. */
   protected endInbound(end: "complete" | GrpcError): void {
-    this.#inboundEnd = end;
+    this.#inboundEndReason = end;
     this.#wakeReader();
     this.onDrained();
   }

@@ -7,9 +7,9 @@
 import { sliceOrCopy } from "../../base/slice-or-copy.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
-import { RecordReader } from "./http2/record-reader.ts";
+import { LengthPrefixedRecordReader } from "./http2/record-reader.ts";
 import type { Stream } from "./http2/stream.ts";
-import { borrowBuffer, returnBuffer } from "./spare-buffers.ts";
+import { borrowBuffer, returnBufferToPool } from "./spare-buffers.ts";
 import { GrpcError, STATUS } from "./status.ts";
 
 export const LENGTH_PREFIX_BYTES = 5;
@@ -29,11 +29,11 @@ const MAX_COPIED_MESSAGE_BYTES = 16 * 1024;
 
 /** Sends a message with a length prefix. The caller must not modify `message` afterwards. */
 export function sendMessage(
-  call: Record<"send" | "sendPart", (content: Uint8Array) => void>,
+  call: Record<"send" | "sendPartOfMessage", (content: Uint8Array) => void>,
   message: Uint8Array,
 ): void {
   if (message.length <= MAX_COPIED_MESSAGE_BYTES) return call.send(frameMessage(message));
-  call.sendPart(lengthPrefixOf(message.length));
+  call.sendPartOfMessage(lengthPrefixOf(message.length));
   call.send(message);
 }
 
@@ -69,10 +69,10 @@ export interface MessageReceiver {
 }
 
 /** A message is returned as a view only if it fills this share of its buffer, since a view keeps the whole buffer alive. */
-const MIN_FILL_RATIO_FOR_ZERO_COPY = 7 / 8;
+const MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY = 7 / 8;
 
 /** Splits the data of an HTTP/2 stream into gRPC messages. */
-export class MessageReader extends RecordReader {
+export class MessageReader extends LengthPrefixedRecordReader {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
   readonly #receiver: MessageReceiver;
@@ -94,22 +94,23 @@ export class MessageReader extends RecordReader {
    * unexpectedly compressed. Errors from the receiver propagate.
    */
   override read(bytes: Buffer, start: number, end: number): void {
-    const { partialBytes } = this;
+    const { partialRecordBytes } = this;
     super.read(bytes, start, end);
-    if (this.partialBytes !== partialBytes) this.#stream.chargeMemory(this.partialBytes - partialBytes);
+    if (this.partialRecordBytes !== partialRecordBytes)
+      this.#stream.chargeMemory(this.partialRecordBytes - partialRecordBytes);
     this.openWindowForMessage();
   }
 
   /** Opens the flow-control window for the remainder of a partly received message, if the receiver accepts its size. */
   openWindowForMessage(): void {
     const { missingBytes } = this;
-    if (missingBytes === 0 || this.#receiver.admits?.(this.partialBytes + missingBytes) !== false)
+    if (missingBytes === 0 || this.#receiver.admits?.(this.partialRecordBytes + missingBytes) !== false)
       this.#stream.openWindowForMessage(missingBytes);
   }
 
   /** Returns the last message's buffer to the pool. */
   releaseBuffer(): void {
-    if (this.#pooledBuffer !== null && this.partialBytes === 0) returnBuffer(this.#pooledBuffer);
+    if (this.#pooledBuffer !== null && this.partialRecordBytes === 0) returnBufferToPool(this.#pooledBuffer);
     this.#pooledBuffer = null;
   }
 
@@ -121,10 +122,10 @@ export class MessageReader extends RecordReader {
   }
 
   protected override get hasReservedMemory(): boolean {
-    return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.hasPriority;
+    return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.isHighPriorityConnection;
   }
 
-  protected recordLengthAt(bytes: Buffer, at: number): number {
+  protected lengthOfRecordAt(bytes: Buffer, at: number): number {
     const length = bytes.readUInt32BE(at + 1);
     if (length > this.#maxMessageBytes) {
       // Use grpc-go's wording, which Kubernetes and other clients match on.
@@ -138,7 +139,7 @@ export class MessageReader extends RecordReader {
     // An earlier message in the same DATA frame may have ended the call.
     if (this.#stream.isClosed) return;
     if (this.#stream.messageCounts !== null) this.#stream.messageCounts.received += 1;
-    const message = this.#detachMessage(bytes, at + LENGTH_PREFIX_BYTES, end);
+    const message = this.#sliceOrCopyMessage(bytes, at + LENGTH_PREFIX_BYTES, end);
     if (bytes[at] === 0) this.#receiver.onMessage(message);
     else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);
     else throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
@@ -149,10 +150,10 @@ export class MessageReader extends RecordReader {
    * view would keep the socket's much larger read buffer alive. A message larger than a frame already has its own
    * buffer.
    */
-  #detachMessage(bytes: Buffer, start: number, end: number): Buffer {
+  #sliceOrCopyMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;
     if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
-    if (byteLength >= MIN_FILL_RATIO_FOR_ZERO_COPY * bytes.length) return sliceOrCopy(bytes, start, end);
+    if (byteLength >= MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY * bytes.length) return sliceOrCopy(bytes, start, end);
     const message = this.allocate(byteLength);
     bytes.copy(message, 0, start, end);
     return message.length === byteLength ? message : message.subarray(0, byteLength);

@@ -22,11 +22,11 @@ const PROTOCOL_HEADERS: ReadonlySet<string> = new Set([
 ]);
 
 export const NO_METADATA: Metadata = [];
-const NO_FIELDS: readonly HeaderField[] = [];
+const NO_HEADER_FIELDS: readonly HeaderField[] = [];
 
 /** Converts metadata to header fields. Throws AssertionError for a reserved name, or an invalid name or value. */
 export function metadataFields(metadata: Metadata): readonly HeaderField[] {
-  if (metadata.length === 0) return NO_FIELDS;
+  if (metadata.length === 0) return NO_HEADER_FIELDS;
   return metadata.map(([name, value]) => {
     const text = typeof value === "string" ? value : Buffer.from(value).toString("base64");
     const field = new HeaderField(name, text);

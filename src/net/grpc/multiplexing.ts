@@ -17,11 +17,11 @@ export const MULTIPLEXED_HEADER = "multiplexed-calls";
 export const CALL_ID_BYTES = 4;
 
 /** Encodes the error of a failed multiplexed call as its reason, a newline, and its message. */
-export function encodeError({ reason, message }: GrpcError): Buffer {
+export function encodeErrorResponse({ reason, message }: GrpcError): Buffer {
   return Buffer.from(`${reason}\n${message}`);
 }
 
-export function decodeError(status: number, content: Buffer): GrpcError {
+export function decodeErrorResponse(status: number, content: Buffer): GrpcError {
   const text = content.toString();
   const end = text.indexOf("\n");
   if (end < 0) return new GrpcError(STATUS.internal, "an error without a message");

@@ -45,7 +45,7 @@ export function explainConnectError(
 }
 
 /** Error codes which mean that no process serves the address. ENOENT is for a missing Unix socket. */
-const CONNECTION_REFUSED_CODES: ReadonlySet<unknown> = new Set([
+const SERVER_ABSENT_ERROR_CODES: ReadonlySet<unknown> = new Set([
   "ECONNREFUSED",
   "ECONNRESET",
   "EPIPE",
@@ -54,5 +54,5 @@ const CONNECTION_REFUSED_CODES: ReadonlySet<unknown> = new Set([
 
 /** Returns whether a connection failed because no process serves its address. */
 export function isConnectionRefusedError(error: Error): boolean {
-  return "code" in error && CONNECTION_REFUSED_CODES.has(error.code);
+  return "code" in error && SERVER_ABSENT_ERROR_CODES.has(error.code);
 }

@@ -24,7 +24,7 @@ export function borrowBuffer(byteLength: number): Buffer {
 }
 
 /** Returns a buffer from `borrowBuffer` to the pool. Neither the buffer nor any view of it may be used afterwards. */
-export function returnBuffer(bytes: Buffer): void {
+export function returnBufferToPool(bytes: Buffer): void {
   if (bytes.length < MIN_POOLED_BUFFER_BYTES || pooledBytes + bytes.length > MAX_POOL_BYTES) return;
   if (buffersBySizeClass.size === 0) setTimeout(clearPool, POOL_CLEAR_DELAY_MS).unref();
   const bits = sizeClassOf(bytes.length);

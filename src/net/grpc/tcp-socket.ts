@@ -174,7 +174,7 @@ const BASE_SOCKET_HANDLER: SocketHandler<TcpSocket> = {
 
 /** The TLS settings for `connectTcp`. `handler` must call `TcpSocket.onReady` once it has verified the server. */
 export interface TlsConnectOptions {
-  readonly options: TLSOptions;
+  readonly bunTlsOptions: TLSOptions;
   readonly handler: SocketHandler<TcpSocket>;
 }
 
@@ -197,7 +197,12 @@ export function connectTcp(host: string, port: number, tls?: TlsConnectOptions):
     },
     connectError: (_, error) => fail(error),
   };
-  const options = { allowHalfOpen: true, data: connection, socket: handler, tls: tls?.options ?? false };
+  const options = {
+    allowHalfOpen: true,
+    data: connection,
+    socket: handler,
+    tls: tls?.bunTlsOptions ?? false,
+  };
   const connecting = isSocketPath(host)
     ? Bun.connect({ ...options, unix: host })
     : Bun.connect({ ...options, hostname: host, port });

@@ -19,6 +19,6 @@ export function reasonOfText(message: string): ErrorReason | null {
 }
 
 /** Infers `ClusterStatus.changing` from the message, because releases 0.1 and 0.2 lack that field. */
-export function isClusterChangingMessage(message: string): boolean {
+export function messageSaysClusterIsChanging(message: string): boolean {
   return message === "the cluster is being started or searched for";
 }

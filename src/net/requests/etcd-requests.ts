@@ -10,16 +10,16 @@ import type {
 import { GrpcError, STATUS } from "../grpc/status.ts";
 import {
   type KeyAccess,
-  type RequestFormat,
+  type RequestSpec,
   singleKeyDeleteOperation,
-  plainPutOperation,
-  plainRangeOperation,
-  type SchemaDecodedRequest,
+  putOperationWithDefaults,
+  rangeOperationWithDefaults,
+  type DecodedBySchemaMarker,
 } from "./request-format.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { type LeaseId, type Revision, NO_LEASE } from "../../engine/kv/key-version.ts";
 import { MessageCursor, bytesTag, int64ToNearestNumber } from "../../base/protobuf/message-cursor.ts";
-import { PUT_REQUEST } from "../../engine/kv/txn/etcd-fields.ts";
+import { PUT_REQUEST_FIELDS } from "../../engine/kv/txn/etcd-fields.ts";
 import { ZeroCopyPut } from "../../engine/kv/commands/command-codec.ts";
 import {
   decodeDelete,
@@ -32,75 +32,78 @@ import { fieldDecoder, messageDecoder, type EtcdMessages } from "../wire/etcd-co
 
 const toKeyAccess = (operation: KvOperation): KeyAccess => ({ operation });
 
-export const RANGE_FORMAT: RequestFormat<RangeOperation> = {
+export const RANGE_REQUEST_SPEC: RequestSpec<RangeOperation> = {
   decode: (bytes) => decodeWithinLimits(bytes, decodeRange),
   keys: toKeyAccess,
 };
 
-export const PUT_FORMAT: RequestFormat<ZeroCopyPut | PutOperation> = {
+export const PUT_REQUEST_SPEC: RequestSpec<ZeroCopyPut | PutOperation> = {
   decode: (bytes, limits) => decodeWithinLimits(bytes, decodePutPreferringZeroCopy, limits),
-  keys: (put) => toKeyAccess(put instanceof ZeroCopyPut ? plainPutOperation(put.key, put.valueBytes) : put),
+  keys: (put) =>
+    toKeyAccess(put instanceof ZeroCopyPut ? putOperationWithDefaults(put.key, put.valueBytes) : put),
 };
 
-export const DELETE_FORMAT: RequestFormat<DeleteOperation> = {
+export const DELETE_REQUEST_SPEC: RequestSpec<DeleteOperation> = {
   decode: (bytes, limits) => decodeWithinLimits(bytes, decodeDelete, limits),
   keys: toKeyAccess,
 };
 
-export const TXN_FORMAT: RequestFormat<TxnOperation> = {
+export const TXN_REQUEST_SPEC: RequestSpec<TxnOperation> = {
   decode: (bytes, limits) =>
     decodeWithinLimits(bytes, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits),
   keys: toKeyAccess,
 };
 
 /** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
-export const LEASE_CHANGE_FORMAT: RequestFormat<SchemaDecodedRequest> = { keys: () => ({ operation: null }) };
+export const LEASE_GRANT_OR_REVOKE_REQUEST_SPEC: RequestSpec<DecodedBySchemaMarker> = {
+  keys: () => ({ operation: null }),
+};
 
 type LockOrCampaignRequest = EtcdMessages["CampaignRequest"];
 
-interface LeaderKey extends Omit<EtcdMessages["LeaderKey"], "rev"> {
+interface ElectionLeaderKey extends Omit<EtcdMessages["LeaderKey"], "rev"> {
   readonly rev: Revision;
 }
 
-export const LOCK_FORMAT: RequestFormat<LockOrCampaignRequest> = {
+export const LOCK_REQUEST_SPEC: RequestSpec<LockOrCampaignRequest> = {
   decode: (bytes) => ({
     ...decodeWithinLimits(bytes, messageDecoder("LockRequest")),
     value: "",
   }),
-  keys: lockOrCampaignKeyAccess,
+  keys: keyAccessOfLockOrCampaign,
 };
 
-export const CAMPAIGN_FORMAT: RequestFormat<LockOrCampaignRequest> = {
+export const CAMPAIGN_REQUEST_SPEC: RequestSpec<LockOrCampaignRequest> = {
   decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("CampaignRequest")),
-  keys: lockOrCampaignKeyAccess,
+  keys: keyAccessOfLockOrCampaign,
 };
 
-export const UNLOCK_FORMAT: RequestFormat<ByteString> = {
+export const UNLOCK_REQUEST_SPEC: RequestSpec<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("UnlockRequest")).key,
   keys: (key) => toKeyAccess(singleKeyDeleteOperation(key)),
 };
 
-export const PROCLAIM_FORMAT: RequestFormat<LeaderKey & LockOrCampaignRequest> = {
+export const PROCLAIM_REQUEST_SPEC: RequestSpec<ElectionLeaderKey & LockOrCampaignRequest> = {
   decode(bytes) {
     const { leader, value } = decodeWithinLimits(bytes, messageDecoder("ProclaimRequest"));
     return { ...requireLeaderKey(leader), value };
   },
-  keys: ({ name, key, value, lease }) => ({ name, operation: putNeedingReadAccess(key, value, lease) }),
+  keys: ({ name, key, value, lease }) => ({ name, operation: putOperationWithPrevKv(key, value, lease) }),
 };
 
-export const RESIGN_FORMAT: RequestFormat<LeaderKey> = {
+export const RESIGN_REQUEST_SPEC: RequestSpec<ElectionLeaderKey> = {
   decode: (bytes) => requireLeaderKey(decodeWithinLimits(bytes, messageDecoder("ResignRequest")).leader),
   keys: ({ name, key }) => ({ name, operation: singleKeyDeleteOperation(key) }),
 };
 
 /** The format of Leader and Observe requests, which decode to the election's name. */
-export const ELECTION_QUERY_FORMAT: RequestFormat<ByteString> = {
+export const ELECTION_QUERY_REQUEST_SPEC: RequestSpec<ByteString> = {
   decode: (bytes) => decodeWithinLimits(bytes, fieldDecoder("LeaderRequest", "name")),
-  keys: (name) => ({ name, operation: plainRangeOperation(waiterKeyRange(name)) }),
+  keys: (name) => ({ name, operation: rangeOperationWithDefaults(keyRangeOfLockOrElection(name)) }),
 };
 
 /** Returns the key range "<name>/" that holds the waiters of a lock or election. */
-export function waiterKeyRange(name: ByteString): KeyRange {
+export function keyRangeOfLockOrElection(name: ByteString): KeyRange {
   return { start: `${name}/`, end: `${name}0` };
 }
 
@@ -108,20 +111,20 @@ export function waiterKeyForLease(name: ByteString, lease: LeaseId): ByteString 
   return `${name}/${lease.toString(16)}`;
 }
 
-function lockOrCampaignKeyAccess({ name, lease, value }: LockOrCampaignRequest): KeyAccess {
-  const operation = putNeedingReadAccess(waiterKeyForLease(name, lease), value, lease);
-  return { name, operation, ...(lease === NO_LEASE && { within: waiterKeyRange(name) }) };
+function keyAccessOfLockOrCampaign({ name, lease, value }: LockOrCampaignRequest): KeyAccess {
+  const operation = putOperationWithPrevKv(waiterKeyForLease(name, lease), value, lease);
+  return { name, operation, ...(lease === NO_LEASE && { within: keyRangeOfLockOrElection(name) }) };
 }
 
 /**
  * Describes the put of a lock or election call for the permission check. These calls compare the key before they write
  * it, so `wantsFormer` is set to require read permission too.
  */
-function putNeedingReadAccess(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
-  return { ...plainPutOperation(key, value), lease, wantsFormer: true };
+function putOperationWithPrevKv(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
+  return { ...putOperationWithDefaults(key, value), lease, wantsFormer: true };
 }
 
-function requireLeaderKey(leader: EtcdMessages["LeaderKey"] | null): LeaderKey {
+function requireLeaderKey(leader: EtcdMessages["LeaderKey"] | null): ElectionLeaderKey {
   if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
   return { ...leader, rev: int64ToNearestNumber(leader.rev) };
 }
@@ -133,9 +136,9 @@ function decodePutPreferringZeroCopy(cursor: MessageCursor): ZeroCopyPut | PutOp
 /** Decodes the common Put that has only a key and a value, or returns null. Does not move the caller's cursor. */
 function tryDecodeZeroCopyPut({ bytes, offset, end }: MessageCursor): ZeroCopyPut | null {
   const cursor = new MessageCursor(bytes, offset, end);
-  if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;
+  if (cursor.nextTag() !== bytesTag(PUT_REQUEST_FIELDS.key)) return null;
   const key = cursor.readByteString();
-  if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST.value)) return null;
+  if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST_FIELDS.value)) return null;
   const length = cursor.readInteger();
   return cursor.offset + length === end
     ? new ZeroCopyPut(key, { bytes, start: cursor.offset, length }, null, null)

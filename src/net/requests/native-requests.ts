@@ -5,43 +5,43 @@ import { type EncodedWrite, splitKeyAndValue } from "../../engine/kv/commands/wr
 import type { GetKey, KeyValue, PutManyArgs, StringArg } from "../wire/wire.ts";
 import {
   type KeyAccess,
-  type RequestFormat,
-  plainPutOperation,
-  plainRangeOperation,
+  type RequestSpec,
+  putOperationWithDefaults,
+  rangeOperationWithDefaults,
 } from "./request-format.ts";
 import type { PutOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServedRpc } from "../wire/rpc.ts";
-import { singleKey } from "../../engine/kv/key-range.ts";
+import { singleKeyRange } from "../../engine/kv/key-range.ts";
 
-export const FRONTEND_GET_FORMAT: RequestFormat<GetKey> = { keys: ({ key }) => readAccessOf(key) };
-export const MEMBER_GET_FORMAT: RequestFormat<StringArg> = { keys: ({ arg }) => readAccessOf(arg) };
-export const NATIVE_PUT_FORMAT: RequestFormat<KeyValue> = {
+export const GET_AT_FRONTEND_REQUEST_SPEC: RequestSpec<GetKey> = { keys: ({ key }) => keyAccessOfGet(key) };
+export const GET_AT_MEMBER_REQUEST_SPEC: RequestSpec<StringArg> = { keys: ({ arg }) => keyAccessOfGet(arg) };
+export const NATIVE_PUT_REQUEST_SPEC: RequestSpec<KeyValue> = {
   keys: (write) => ({ operation: putOperationOf(write) }),
 };
 
-export const PUT_MANY_FORMAT: RequestFormat<PutManyArgs> = {
+export const PUT_MANY_REQUEST_SPEC: RequestSpec<PutManyArgs> = {
   keys({ writes }) {
     const success = writes.map((bytes) => putOperationOf(splitKeyAndValue(bytes)));
     return { operation: { kind: "transaction", compare: [], success, failure: [] } };
   },
 };
 
-export const HISTORY_CHANGES_FORMAT: RequestFormat<ChangesQuery> = {
-  ...formatFromCodec(HISTORY_CHANGES_RPC),
-  keys: ({ range }) => ({ operation: plainRangeOperation(range), isFiltered: true }),
+export const HISTORY_CHANGES_REQUEST_SPEC: RequestSpec<ChangesQuery> = {
+  ...requestSpecFromCodec(HISTORY_CHANGES_RPC),
+  keys: ({ range }) => ({ operation: rangeOperationWithDefaults(range), isFiltered: true }),
 };
 
 /** Returns the format of a method that accesses no keys and has a custom codec. */
-export function formatFromCodec<Request, Answer extends object>(
+export function requestSpecFromCodec<Request, Answer extends object>(
   codec: ServedRpc<Request, Answer>,
-): RequestFormat<Request> {
+): RequestSpec<Request> {
   return { decode: codec.requestDeserialize, encode: (answer) => codec.responseSerialize(answer as Answer) };
 }
 
-function readAccessOf(key: Buffer): KeyAccess {
-  return { operation: plainRangeOperation(singleKey(key.toString("latin1"))) };
+function keyAccessOfGet(key: Buffer): KeyAccess {
+  return { operation: rangeOperationWithDefaults(singleKeyRange(key.toString("latin1"))) };
 }
 
 function putOperationOf({ key, value }: EncodedWrite): PutOperation {
-  return plainPutOperation(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
+  return putOperationWithDefaults(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
 }

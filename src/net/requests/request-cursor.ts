@@ -15,17 +15,17 @@ const MAX_VARINTS_PER_OPERATION = 25;
  * Returns a cursor at the start of a request. Throws RaftKvError "invalidArgument" if the request is too large. The
  * cursor throws the same error if the request is malformed or has too many fields.
  */
-export function requestCursor(
+export function newRequestCursor(
   request: Buffer,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): MessageCursor {
   if (request.length > limits.maxBytes) throw invalidArgumentError("request is too large");
   const cursor = new MessageCursor(request);
   const integers = MAX_VARINTS_PER_OPERATION * maxOperationsWithNesting(limits);
-  return request.length <= integers ? cursor : new VarintLimitedCursor(cursor, { integers });
+  return request.length <= integers ? cursor : new CursorWithVarintCountLimit(cursor, { integers });
 }
 
-class VarintLimitedCursor extends MessageCursor {
+class CursorWithVarintCountLimit extends MessageCursor {
   /** The remaining budget of varints, shared by all nested messages of the request. */
   readonly #varintBudget: { integers: number };
 
@@ -41,7 +41,7 @@ class VarintLimitedCursor extends MessageCursor {
   }
 
   override readMessage(): MessageCursor {
-    return new VarintLimitedCursor(super.readMessage(), this.#varintBudget);
+    return new CursorWithVarintCountLimit(super.readMessage(), this.#varintBudget);
   }
 }
 
@@ -52,7 +52,7 @@ export function decodeWithinLimits<R>(
   limits?: RequestLimits,
 ): R {
   try {
-    return decode(requestCursor(request, limits));
+    return decode(newRequestCursor(request, limits));
   } catch (error) {
     if (error instanceof RaftKvError) throw argumentError(error);
     throw error;

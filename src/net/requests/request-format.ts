@@ -9,7 +9,7 @@ import type {
   PutOperation,
   RangeOperation,
 } from "../../engine/kv/txn/transaction.ts";
-import { type KeyRange, singleKey } from "../../engine/kv/key-range.ts";
+import { type KeyRange, singleKeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import type { RequestLimits } from "./request-limits.ts";
 
@@ -28,7 +28,7 @@ export interface KeyAccess {
   readonly within?: KeyRange;
 }
 
-export interface RequestFormat<Request> {
+export interface RequestSpec<Request> {
   /** Decodes the request, or throws GrpcError or RaftKvError. By default the method's protobuf schema is used. */
   decode?(bytes: Buffer, limits: RequestLimits): Request;
   /** Encodes the response. If absent, the handler returns bytes or a message of the protobuf schema. */
@@ -44,20 +44,20 @@ export interface RequestFormat<Request> {
  * A placeholder for the type of a request that is decoded by its protobuf schema. `declareService` in declaration.ts
  * replaces it with the generated type.
  */
-export type SchemaDecodedRequest = "bySchema";
+export type DecodedBySchemaMarker = "bySchema";
 
 /** The request format of a method that neither reads nor writes keys. */
-export const NO_KEYS: RequestFormat<SchemaDecodedRequest> = {};
+export const KEYLESS_SPEC: RequestSpec<DecodedBySchemaMarker> = {};
 
-export function plainPutOperation(key: ByteString, value: ByteString | ByteRange): PutOperation {
+export function putOperationWithDefaults(key: ByteString, value: ByteString | ByteRange): PutOperation {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };
 }
 
 export function singleKeyDeleteOperation(key: ByteString): DeleteOperation {
-  return { kind: "delete", range: singleKey(key), wantsFormer: false };
+  return { kind: "delete", range: singleKeyRange(key), wantsFormer: false };
 }
 
-export function plainRangeOperation(range: KeyRange): RangeOperation {
+export function rangeOperationWithDefaults(range: KeyRange): RangeOperation {
   return {
     kind: "range",
     range,

@@ -1,12 +1,12 @@
 /** Checks what clients send, and turns it into the types that the rest of the program uses. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { describeError } from "../../base/errors.ts";
-import type { PutCommand, PutManyCommand, Write } from "../../engine/kv/commands/command.ts";
+import type { PutCommand, PutManyCommand, KeyValueToPut } from "../../engine/kv/commands/command.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 import { isWtf8 } from "../../base/text.ts";
 import type { KeyValue, PutManyArgs } from "./wire.ts";
 import { splitKeyAndValue, type EncodedWrite } from "../../engine/kv/commands/write-codec.ts";
-import { parseRequestId, parseFrontendCall } from "../../engine/kv/commands/write-ids.ts";
+import { parseRequestId, parseFrontendRetryIds } from "../../engine/kv/commands/write-ids.ts";
 
 /** The maximum number of writes in a PutMany. A server does nothing else while it applies them. */
 export const MAX_PUT_MANY_WRITES = 4096;
@@ -37,13 +37,13 @@ export function parseKey(key: Buffer, limits: KeyValueSizeLimits): ByteString {
 /** Validates a Put and converts it to a command. Throws RaftKvError "invalidArgument". */
 export function parsePut(message: KeyValue, limits: KeyValueSizeLimits): PutCommand {
   const write = parseWrite(message, limits);
-  return { kind: "put", ...write, request: parseRequestId(message), routed: parseFrontendCall(message) };
+  return { kind: "put", ...write, request: parseRequestId(message), routed: parseFrontendRetryIds(message) };
 }
 
 /**
  * Validates a Put before a frontend forwards it. Throws RaftKvError "invalidArgument".
  *
- * Only the leader checks that the value is UTF-8, which saves the frontend 1 µs. The fields that `parseFrontendCall`
+ * Only the leader checks that the value is UTF-8, which saves the frontend 1 µs. The fields that `parseFrontendRetryIds`
  * reads are not checked, because the frontend overwrites them.
  */
 export function checkPut(message: KeyValue, limits: KeyValueSizeLimits): void {
@@ -55,8 +55,8 @@ export function checkPut(message: KeyValue, limits: KeyValueSizeLimits): void {
 /** Validates a PutMany and converts it to a command. Throws RaftKvError "invalidArgument", naming the first invalid write. */
 export function parsePutMany(message: PutManyArgs, limits: KeyValueSizeLimits): PutManyCommand {
   const request = parseRequestId(message);
-  const routed = parseFrontendCall(message);
-  checkPutMany(message, limits);
+  const routed = parseFrontendRetryIds(message);
+  checkPutManyAndCountBytes(message, limits);
   const writes = message.writes.map((bytes, position) => {
     try {
       return parseWrite(splitKeyAndValue(bytes), limits);
@@ -71,7 +71,7 @@ export function parsePutMany(message: PutManyArgs, limits: KeyValueSizeLimits): 
  * Checks the number and the size of the writes, which is all that a frontend checks before it forwards them. Returns the
  * size in bytes. Throws RaftKvError "invalidArgument".
  */
-export function checkPutMany({ writes }: PutManyArgs, limits: KeyValueSizeLimits): number {
+export function checkPutManyAndCountBytes({ writes }: PutManyArgs, limits: KeyValueSizeLimits): number {
   if (writes.length === 0) throw invalidArgumentError("the batch is empty");
   if (writes.length > MAX_PUT_MANY_WRITES)
     throw invalidArgumentError(`the batch has more than ${MAX_PUT_MANY_WRITES} writes`);
@@ -93,7 +93,7 @@ export function etcdRequestSizeLimit({ maxKeyBytes, maxValueBytes }: KeyValueSiz
   return Math.max(MAX_ETCD_REQUEST_BYTES, maxKeyBytes + maxValueBytes + 2 * MAX_WRITE_OVERHEAD_BYTES);
 }
 
-function parseWrite({ key, value }: EncodedWrite, limits: KeyValueSizeLimits): Write {
+function parseWrite({ key, value }: EncodedWrite, limits: KeyValueSizeLimits): KeyValueToPut {
   return { key: parseKey(key, limits), value: parseText("value", value, limits.maxValueBytes) };
 }
 
@@ -109,5 +109,5 @@ function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
 }
 
 /** Limits on the sampling time and the number of rows of a Top request, which lists the largest sources of load. */
-export const MAX_TOP_SAMPLING_SECONDS = 30;
-export const MAX_TOP_ROWS = 200;
+export const TOP_COMMAND_MAX_SAMPLING_SECONDS = 30;
+export const TOP_COMMAND_MAX_ROWS = 200;

@@ -6,7 +6,7 @@
  * "invalidArgument".
  */
 import { validateEncodedCommand } from "../../engine/kv/commands/command-codec.ts";
-import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";
+import type { ReadIndexRequest, ReadIndexReply } from "../../engine/node/peer-message.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type {
@@ -29,8 +29,8 @@ import type {
   WireReadIndexReply,
   WireRequestVoteReply,
   WireTimeoutNowReply,
-  ListWriter,
-  Outgoing,
+  RepeatedFieldWriter,
+  MessageToSend,
 } from "./wire.ts";
 
 export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
@@ -52,17 +52,21 @@ export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVo
   return { kind: "requestVoteReply", term: requireUnsignedInteger("term", term), voteGranted, timeOfDayMs };
 }
 
-export function readIndexFromWire({ askerId: id, askerTerm: term, runId }: ReadIndexArgs): ReadIndex {
+export function readIndexRequestFromWire({
+  askerId: id,
+  askerTerm: term,
+  runId,
+}: ReadIndexArgs): ReadIndexRequest {
   return term === 0 ? { kind: "readIndex" } : { kind: "readIndex", asker: { id, term }, runId };
 }
 
-export function appendEntriesToWire(
+export function appendEntriesRequestToWire(
   request: AppendEntries,
   clusterId: string,
   to?: MemberId,
-): Outgoing<AppendEntriesArgs> {
+): MessageToSend<AppendEntriesArgs> {
   const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit, toIncarnation, history, runId } = request;
-  const entries: ListWriter = (out, number) => {
+  const entries: RepeatedFieldWriter = (out, number) => {
     for (let at = request.entries.length - 1; at >= 0; at--) {
       const before = out.byteLength;
       writeEntry(out, request.entries[at] as Entry);
@@ -84,7 +88,7 @@ export function appendEntriesToWire(
   };
 }
 
-export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
+export function appendEntriesRequestFromWire(args: AppendEntriesArgs): AppendEntries {
   const prevLogIndex = requireUnsignedInteger("prevLogIndex", args.prevLogIndex);
   return {
     kind: "appendEntries",
@@ -103,7 +107,7 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
   };
 }
 
-export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<WireAppendEntriesReply> {
+export function appendEntriesReplyToWire(reply: AppendEntriesReply): MessageToSend<WireAppendEntriesReply> {
   const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
   const { isWatched, electionTimeoutMs, roomBytes, timeOfDayMs } = reply;
   const wire = {
@@ -140,7 +144,7 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
   };
 }
 
-export function timeoutNowFromWire({ term, leaderId }: TimeoutNowArgs): TimeoutNow {
+export function timeoutNowRequestFromWire({ term, leaderId }: TimeoutNowArgs): TimeoutNow {
   return {
     kind: "timeoutNow",
     term: requireUnsignedInteger("term", term),
@@ -172,7 +176,7 @@ export function entriesToWire(entries: readonly Entry[]): Buffer {
   const writer = new MessageWriter();
   for (const entry of entries.toReversed())
     writer.writeMessageField(ENTRY_FIELD, () => writeEntry(writer, entry));
-  return writer.buffer.subarray(writer.startOffset);
+  return writer.buffer.subarray(writer.messageStartOffset);
 }
 
 /** Decodes log entries, whose commands remain views of `bytes`. Throws RaftKvError "invalidArgument". */

@@ -5,14 +5,14 @@ import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
 import { schemaFromJson } from "./etcd-schema.ts";
 import { MAX_PUT_MANY_WRITES } from "./arguments.ts";
 import { truncateEncodedWrites } from "../../engine/kv/commands/write-codec.ts";
-import { AS_CURSOR_OPTION, MessageCodec } from "./message-codec.ts";
+import { DECODE_AS_CURSOR_FIELD_OPTION, MessageCodec } from "./message-codec.ts";
 import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
 import type { ServedRpc } from "./rpc.ts";
 import type { ServiceRpcs } from "./wire.ts";
 import type { Messages } from "../../../proto/index.ts";
 
 /** A method of raft.proto, with messages as in wire.ts. */
-export interface FramedRpc extends ServedRpc<object, object> {
+export interface RpcWithGrpcFraming extends ServedRpc<object, object> {
   /** Encodes a request, preceded by gRPC's length prefix (grpc/message.ts). */
   readonly frameRequest: (message: object) => Buffer;
   readonly frameResponse: (message: object) => Buffer;
@@ -20,7 +20,7 @@ export interface FramedRpc extends ServedRpc<object, object> {
   readonly frameRequestZeroCopy: (message: object) => Buffer | ByteChain;
 }
 
-type FramedRpcs = Readonly<Record<string, FramedRpc>>;
+type RpcsByMethodName = Readonly<Record<string, RpcWithGrpcFraming>>;
 
 export type ServiceName = keyof ServiceRpcs;
 
@@ -34,10 +34,12 @@ export const services = Object.fromEntries(
   (schema.lookup("raft") as protobuf.Namespace).nestedArray
     .filter((item) => item instanceof protobuf.Service)
     .map((service) => [service.name, buildServiceRpcs(service)]),
-) as { readonly [S in ServiceName]: FramedRpcs & Readonly<Record<keyof ServiceRpcs[S], FramedRpc>> };
+) as {
+  readonly [S in ServiceName]: RpcsByMethodName & Readonly<Record<keyof ServiceRpcs[S], RpcWithGrpcFraming>>;
+};
 
 /** Returns the codec of a message of raft.proto. */
-export function raftCodecOf<Name extends keyof Messages & `raft.${string}`>(
+export function codecOfNativeMessage<Name extends keyof Messages & `raft.${string}`>(
   name: Name,
 ): MessageCodec<Messages[Name]> {
   return MessageCodec.of(schema.lookupType(name));
@@ -46,15 +48,17 @@ export function raftCodecOf<Name extends keyof Messages & `raft.${string}`>(
 function loadSchema(): protobuf.Namespace {
   const root = schemaFromJson(RAFT_SCHEMA);
   for (const name of [...BYTES_FIELDS, CURSOR_FIELD]) (root.lookup(name) as protobuf.Field).type = "bytes";
-  root.lookup(CURSOR_FIELD)?.setOption(AS_CURSOR_OPTION, true);
+  root.lookup(CURSOR_FIELD)?.setOption(DECODE_AS_CURSOR_FIELD_OPTION, true);
   return root;
 }
 
-function buildServiceRpcs({ methodsArray }: protobuf.Service): FramedRpcs {
-  return withPutManyDecodeLimit(Object.fromEntries(methodsArray.map((rpc) => [rpc.name, framedRpc(rpc)])));
+function buildServiceRpcs({ methodsArray }: protobuf.Service): RpcsByMethodName {
+  return withPutManyDecodeLimit(
+    Object.fromEntries(methodsArray.map((rpc) => [rpc.name, buildRpcWithGrpcFraming(rpc)])),
+  );
 }
 
-function framedRpc(method: protobuf.Method): FramedRpc {
+function buildRpcWithGrpcFraming(method: protobuf.Method): RpcWithGrpcFraming {
   const { name, parent } = method;
   const request = lazyCodec(method.requestType);
   const response = lazyCodec(method.responseType);
@@ -68,7 +72,7 @@ function framedRpc(method: protobuf.Method): FramedRpc {
     frameRequest: (message) => fillLengthPrefix(request().encode(message, LENGTH_PREFIX_BYTES)),
     frameRequestZeroCopy: (message) =>
       sharesCommands
-        ? request().frameZeroCopy(message)
+        ? request().encodeLengthPrefixedZeroCopy(message)
         : fillLengthPrefix(request().encode(message, LENGTH_PREFIX_BYTES)),
     frameResponse: (message) => fillLengthPrefix(response().encode(message, LENGTH_PREFIX_BYTES)),
   };
@@ -84,7 +88,7 @@ function lazyCodec(type: string): () => MessageCodec {
  * Makes the PutMany decoder stop after MAX_PUT_MANY_WRITES + 1 writes, which is enough to reject the request. Without
  * this limit, a 1.6 MB request with 800,000 empty writes takes two seconds to decode.
  */
-function withPutManyDecodeLimit(service: FramedRpcs): FramedRpcs {
+function withPutManyDecodeLimit(service: RpcsByMethodName): RpcsByMethodName {
   const method = service["PutMany"];
   if (method === undefined) return service;
   const requestDeserialize = (bytes: Buffer): object =>

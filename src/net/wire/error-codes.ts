@@ -5,7 +5,7 @@ import { reasonOfText } from "../legacy/error-texts.ts";
 import type { ErrorReason } from "./etcd-errors.ts";
 import type { WireCode } from "./wire.ts";
 
-type Status = keyof typeof STATUS;
+type GrpcStatusName = keyof typeof STATUS;
 
 interface ErrorWireMapping {
   /**
@@ -13,12 +13,12 @@ interface ErrorWireMapping {
    * the first one in `ERROR_WIRE_MAPPINGS`.
    */
   readonly wire: Exclude<WireCode, "OK">;
-  readonly status: Status;
+  readonly status: GrpcStatusName;
   /**
    * The gRPC statuses that a client maps to this error code. gRPC itself can produce some of them, even after the call
    * has taken effect.
    */
-  readonly readFrom?: readonly Status[];
+  readonly readFrom?: readonly GrpcStatusName[];
   /** The reason trailer that distinguishes this error code from others with the same gRPC status. */
   readonly reason?: ErrorReason;
 }

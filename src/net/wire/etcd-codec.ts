@@ -1,17 +1,17 @@
 /** Schema-driven codecs for etcd's protobuf messages. Servers use them for all messages that have no hand-written codec. */
 import type { Messages } from "../../../proto/index.ts";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { etcdSchema, resolveSchemaMethod } from "./etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "./message-codec.ts";
-import type { Outgoing } from "./wire.ts";
+import type { MessageToSend } from "./wire.ts";
 
 /**
  * Strings are decoded as bytes, because they may be invalid UTF-8. `maxFields` is unlimited, because the cursor from
- * `requestCursor` already limits the decoding work.
+ * `newRequestCursor` already limits the decoding work.
  */
-const OPTIONS: CodecOptions = {
+const ETCD_CODEC_OPTIONS: CodecOptions = {
   representationByType: {
     int64: "bigint",
     uint64: "unsigned",
@@ -36,16 +36,18 @@ export type Decoded<Value> = Value extends Buffer
       : number
     : { readonly [Field in keyof Value]: Decoded<Value[Field]> };
 
-type ShortName<Name> = Name extends `raft.${string}`
+type EtcdMessageNameWithoutPackage<Name> = Name extends `raft.${string}`
   ? never
   : Name extends `${string}.${infer Short}`
     ? Short
     : never;
 
 /** The messages of proto/etcd, by their names without the package. */
-export type EtcdMessages = { readonly [Name in keyof Messages as ShortName<Name>]: Decoded<Messages[Name]> };
+export type EtcdMessages = {
+  readonly [Name in keyof Messages as EtcdMessageNameWithoutPackage<Name>]: Decoded<Messages[Name]>;
+};
 
-export type OutgoingEtcdMessage<Type extends keyof EtcdMessages> = Outgoing<EtcdMessages[Type]>;
+export type OutgoingEtcdMessage<Type extends keyof EtcdMessages> = MessageToSend<EtcdMessages[Type]>;
 
 type Decode<R> = (cursor: MessageCursor) => R;
 
@@ -53,7 +55,7 @@ const codecs = new Map<string, MessageCodec>();
 
 function codecOf<Type extends keyof EtcdMessages>(type: Type): MessageCodec<EtcdMessages[Type]> {
   return codecs.getOrInsertComputed(type, () =>
-    MessageCodec.of(etcdSchema().lookupType(type), OPTIONS),
+    MessageCodec.of(etcdSchema().lookupType(type), ETCD_CODEC_OPTIONS),
   ) as MessageCodec<EtcdMessages[Type]>;
 }
 
@@ -81,7 +83,7 @@ export function fieldDecoder<Type extends keyof EtcdMessages, Name extends keyof
 export function requestDecoder(service: string, method: string): Decode<object> {
   const load = (): MessageCodec => {
     const type = resolveSchemaMethod(etcdSchema(), service, method).resolvedRequestType;
-    return MessageCodec.of(defined(type, `no RPC ${service}.${method}`), OPTIONS);
+    return MessageCodec.of(requireDefined(type, `no RPC ${service}.${method}`), ETCD_CODEC_OPTIONS);
   };
   let codec: MessageCodec | undefined;
   return (cursor) => (codec ??= load()).read(cursor);

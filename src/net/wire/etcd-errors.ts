@@ -34,7 +34,7 @@ export const STANDBY_ERROR_TEXT =
 export const STANDBY_STALE_AUTH_ERROR_TEXT =
   "this standby serves only root until it has the latest users and roles of its source";
 
-export const EMPTY_STANDBY_ERROR_TEXT =
+export const STANDBY_NOT_LOADED_ERROR_TEXT =
   "this standby has not loaded its source yet, so a snapshot would be empty";
 
 /**

@@ -1,6 +1,6 @@
 import protobuf from "protobufjs";
 import { ETCD_SCHEMA } from "../../../proto/schemas.ts";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 
 let schema: protobuf.Namespace | null = null;
 
@@ -23,7 +23,10 @@ export function resolveSchemaMethod(
   service: string,
   name: string,
 ): protobuf.Method {
-  const method = defined(root.lookupService(service).methods[name], `proto/ has no ${service}/${name}`);
+  const method = requireDefined(
+    root.lookupService(service).methods[name],
+    `proto/ has no ${service}/${name}`,
+  );
   method.resolve();
   return method;
 }

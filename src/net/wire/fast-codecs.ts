@@ -8,7 +8,7 @@ import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type {
   AppendEntriesArgs,
   ForwardArgs,
-  Outgoing,
+  MessageToSend,
   ReadIndexArgs,
   WireAppendEntriesReply,
   WireLeaderReply,
@@ -16,16 +16,16 @@ import type {
 } from "./wire.ts";
 
 /** A decoded message. Every property exists, and has the value undefined if an optional field was not sent. */
-type Incoming<M> = { readonly [Field in keyof Required<M>]: M[Field] };
+type DecodedMessage<M> = { readonly [Field in keyof Required<M>]: M[Field] };
 
 export interface FastCodec<M> {
   /** Encodes the message. Returns false without writing if it has a field that this fast path does not support. */
-  readonly write: (out: MessageWriter, message: Outgoing<M>) => boolean;
+  readonly write: (out: MessageWriter, message: MessageToSend<M>) => boolean;
   /**
    * Decodes a message. Returns null if it has a field that this fast path does not support, in which case the cursor
    * has already advanced.
    */
-  readonly read: (cursor: MessageCursor) => Incoming<M> | null;
+  readonly read: (cursor: MessageCursor) => DecodedMessage<M> | null;
 }
 
 /** The field number of the cluster id, which is the same in every request. */
@@ -36,10 +36,10 @@ const NO_BYTES = Buffer.alloc(0);
 const EMPTY_LIST: readonly never[] = [];
 
 /** The fields of the last message that was scanned. */
-class ScannedFields {
+class MessageFieldScanner {
   clusterId = "";
   /** The elements of the message's only repeated field. */
-  repeatedField: MessageCursor[] = [];
+  elementsOfSoleRepeatedField: MessageCursor[] = [];
   /** The integer fields, indexed by field number. */
   readonly #integers: number[] = Array.from({ length: 32 }, () => 0);
   #presentFieldMask = 0;
@@ -54,13 +54,13 @@ class ScannedFields {
   scan(cursor: MessageCursor, integerBits: number, listTag: number = -1): boolean {
     this.clusterId = "";
     this.#presentFieldMask = 0;
-    if (this.repeatedField.length > 0) this.repeatedField = [];
+    if (this.elementsOfSoleRepeatedField.length > 0) this.elementsOfSoleRepeatedField = [];
     for (let fields = 0; cursor.offset < cursor.end; fields++) {
       if (fields === MAX_SCANNED_FIELDS) return false;
       const tag = cursor.readInteger();
       const number = tag >>> 3;
-      if (tag === listTag) this.repeatedField.push(cursor.readMessage());
-      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & CLUSTER_ID_MASK_BIT) !== 0)
+      if (tag === listTag) this.elementsOfSoleRepeatedField.push(cursor.readMessage());
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & MAY_HAVE_CLUSTER_ID_BIT) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number)) return false;
       else if ((integerBits & (1 << number)) === 0) return false;
@@ -74,10 +74,10 @@ class ScannedFields {
 
   /** Returns the repeated field and drops the reference to it, so that the message's buffer can be freed. */
   takeRepeatedField(): readonly MessageCursor[] {
-    const { repeatedField } = this;
-    if (repeatedField.length === 0) return EMPTY_LIST;
-    this.repeatedField = [];
-    return repeatedField;
+    const { elementsOfSoleRepeatedField } = this;
+    if (elementsOfSoleRepeatedField.length === 0) return EMPTY_LIST;
+    this.elementsOfSoleRepeatedField = [];
+    return elementsOfSoleRepeatedField;
   }
 
   optionalInteger(number: number): number | undefined {
@@ -115,13 +115,13 @@ class ScannedFields {
   }
 }
 
-const scannedFields = new ScannedFields();
+const fieldScanner = new MessageFieldScanner();
 
 /**
  * The bit in a mask of expected fields which says that the message may have a cluster id. Bit 0 is free, because no
  * protobuf field has the number 0.
  */
-const CLUSTER_ID_MASK_BIT = 1;
+const MAY_HAVE_CLUSTER_ID_BIT = 1;
 
 function fieldMaskOf(numbers: Readonly<Record<string, number>>): number {
   return Object.values(numbers).reduce((bits, number) => bits | (1 << number), 0);
@@ -152,7 +152,7 @@ const APPEND_FIELDS = {
   toIncarnation: 18,
   runId: 31,
 } as const;
-const APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | CLUSTER_ID_MASK_BIT;
+const APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
 const ENTRIES_FIELD = 5;
 
 const appendEntriesCodec: FastCodec<AppendEntriesArgs> = {
@@ -162,7 +162,7 @@ const appendEntriesCodec: FastCodec<AppendEntriesArgs> = {
     writeOptionalInteger(out, APPEND_FIELDS.runId, message.runId);
     writeOptionalInteger(out, APPEND_FIELDS.toIncarnation, message.toIncarnation);
     writeOptionalInteger(out, APPEND_FIELDS.to, message.to);
-    scannedFields.writeClusterId(out, message.clusterId);
+    fieldScanner.writeClusterId(out, message.clusterId);
     writeInteger(out, APPEND_FIELDS.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
     writeInteger(out, APPEND_FIELDS.prevLogTerm, message.prevLogTerm);
@@ -172,19 +172,19 @@ const appendEntriesCodec: FastCodec<AppendEntriesArgs> = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
+    if (!fieldScanner.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD))) return null;
     return {
-      term: scannedFields.integer(APPEND_FIELDS.term),
-      leaderId: scannedFields.integer(APPEND_FIELDS.leaderId),
-      prevLogIndex: scannedFields.integer(APPEND_FIELDS.prevLogIndex),
-      prevLogTerm: scannedFields.integer(APPEND_FIELDS.prevLogTerm),
-      entries: scannedFields.takeRepeatedField(),
-      leaderCommit: scannedFields.integer(APPEND_FIELDS.leaderCommit),
-      clusterId: scannedFields.clusterId,
-      to: scannedFields.optionalInteger(APPEND_FIELDS.to),
-      toIncarnation: scannedFields.optionalInteger(APPEND_FIELDS.toIncarnation),
+      term: fieldScanner.integer(APPEND_FIELDS.term),
+      leaderId: fieldScanner.integer(APPEND_FIELDS.leaderId),
+      prevLogIndex: fieldScanner.integer(APPEND_FIELDS.prevLogIndex),
+      prevLogTerm: fieldScanner.integer(APPEND_FIELDS.prevLogTerm),
+      entries: fieldScanner.takeRepeatedField(),
+      leaderCommit: fieldScanner.integer(APPEND_FIELDS.leaderCommit),
+      clusterId: fieldScanner.clusterId,
+      to: fieldScanner.optionalInteger(APPEND_FIELDS.to),
+      toIncarnation: fieldScanner.optionalInteger(APPEND_FIELDS.toIncarnation),
       history: null,
-      runId: scannedFields.optionalInteger(APPEND_FIELDS.runId),
+      runId: fieldScanner.optionalInteger(APPEND_FIELDS.runId),
     };
   },
 };
@@ -221,26 +221,26 @@ const appendEntriesReplyCodec: FastCodec<WireAppendEntriesReply> = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, APPEND_REPLY_FIELD_MASK)) return null;
+    if (!fieldScanner.scan(cursor, APPEND_REPLY_FIELD_MASK)) return null;
     return {
-      term: scannedFields.integer(APPEND_REPLY_FIELDS.term),
-      success: scannedFields.boolean(APPEND_REPLY_FIELDS.success),
-      conflictIndex: scannedFields.integer(APPEND_REPLY_FIELDS.conflictIndex),
-      conflictTerm: scannedFields.integer(APPEND_REPLY_FIELDS.conflictTerm),
-      diskFull: scannedFields.boolean(APPEND_REPLY_FIELDS.diskFull),
-      cannotCallLeader: scannedFields.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
-      isWritingSlowly: scannedFields.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
-      roomBytes: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
-      timeOfDayMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
-      isWatched: scannedFields.boolean(APPEND_REPLY_FIELDS.isWatched),
-      electionTimeoutMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
+      term: fieldScanner.integer(APPEND_REPLY_FIELDS.term),
+      success: fieldScanner.boolean(APPEND_REPLY_FIELDS.success),
+      conflictIndex: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictIndex),
+      conflictTerm: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictTerm),
+      diskFull: fieldScanner.boolean(APPEND_REPLY_FIELDS.diskFull),
+      cannotCallLeader: fieldScanner.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
+      isWritingSlowly: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
+      roomBytes: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
+      timeOfDayMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
+      isWatched: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWatched),
+      electionTimeoutMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
       history: null,
     };
   },
 };
 
 const FORWARD_FIELDS = { checkedIndex: 2, from: 3, to: 17 } as const;
-const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | CLUSTER_ID_MASK_BIT;
+const FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
 const COMMANDS_FIELD = 1;
 
 const forwardCodec: FastCodec<ForwardArgs> = {
@@ -248,22 +248,22 @@ const forwardCodec: FastCodec<ForwardArgs> = {
     const { commands } = message;
     if (typeof commands !== "function") return false;
     writeOptionalInteger(out, FORWARD_FIELDS.to, message.to);
-    scannedFields.writeClusterId(out, message.clusterId);
+    fieldScanner.writeClusterId(out, message.clusterId);
     writeOptionalInteger(out, FORWARD_FIELDS.from, message.from);
     writeInteger(out, FORWARD_FIELDS.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD))) return null;
+    if (!fieldScanner.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD))) return null;
     return {
-      commands: scannedFields
+      commands: fieldScanner
         .takeRepeatedField()
         .map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
-      checkedIndex: scannedFields.integer(FORWARD_FIELDS.checkedIndex),
-      from: scannedFields.optionalInteger(FORWARD_FIELDS.from),
-      clusterId: scannedFields.clusterId,
-      to: scannedFields.optionalInteger(FORWARD_FIELDS.to),
+      checkedIndex: fieldScanner.integer(FORWARD_FIELDS.checkedIndex),
+      from: fieldScanner.optionalInteger(FORWARD_FIELDS.from),
+      clusterId: fieldScanner.clusterId,
+      to: fieldScanner.optionalInteger(FORWARD_FIELDS.to),
     };
   },
 };
@@ -282,13 +282,13 @@ const leaderReplyCodec: FastCodec<WireLeaderReply> = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
+    if (!fieldScanner.scan(cursor, FORWARD_REPLY_FIELD_MASK)) return null;
     return {
-      accepted: scannedFields.integer(FORWARD_REPLY_FIELDS.accepted),
+      accepted: fieldScanner.integer(FORWARD_REPLY_FIELDS.accepted),
       refusal: "",
-      rightsIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.rightsIndex),
-      committedIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.committedIndex),
-      committedTerm: scannedFields.integer(FORWARD_REPLY_FIELDS.committedTerm),
+      rightsIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.rightsIndex),
+      committedIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedIndex),
+      committedTerm: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -299,7 +299,7 @@ const leaderReplyCodec: FastCodec<WireLeaderReply> = {
 };
 
 const READ_INDEX_FIELDS = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
-const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | CLUSTER_ID_MASK_BIT;
+const READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
 
 const readIndexCodec: FastCodec<ReadIndexArgs> = {
   write(out, message) {
@@ -307,17 +307,17 @@ const readIndexCodec: FastCodec<ReadIndexArgs> = {
     writeInteger(out, READ_INDEX_FIELDS.askerTerm, message.askerTerm);
     writeInteger(out, READ_INDEX_FIELDS.askerId, message.askerId);
     writeOptionalInteger(out, READ_INDEX_FIELDS.supportedVersion, message.supportedVersion);
-    scannedFields.writeClusterId(out, message.clusterId);
+    fieldScanner.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, READ_INDEX_FIELD_MASK)) return null;
+    if (!fieldScanner.scan(cursor, READ_INDEX_FIELD_MASK)) return null;
     return {
-      clusterId: scannedFields.clusterId,
-      supportedVersion: scannedFields.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
-      askerId: scannedFields.integer(READ_INDEX_FIELDS.askerId),
-      askerTerm: scannedFields.integer(READ_INDEX_FIELDS.askerTerm),
-      runId: scannedFields.optionalInteger(READ_INDEX_FIELDS.runId),
+      clusterId: fieldScanner.clusterId,
+      supportedVersion: fieldScanner.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
+      askerId: fieldScanner.integer(READ_INDEX_FIELDS.askerId),
+      askerTerm: fieldScanner.integer(READ_INDEX_FIELDS.askerTerm),
+      runId: fieldScanner.optionalInteger(READ_INDEX_FIELDS.runId),
     };
   },
 };
@@ -333,13 +333,13 @@ const readIndexReplyCodec: FastCodec<WireReadIndexReply> = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
+    if (!fieldScanner.scan(cursor, READ_INDEX_REPLY_FIELD_MASK)) return null;
     return {
-      index: scannedFields.integer(READ_INDEX_REPLY_FIELDS.index),
+      index: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: scannedFields.integer(READ_INDEX_REPLY_FIELDS.indexTerm),
+      indexTerm: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.indexTerm),
     };
   },
 };

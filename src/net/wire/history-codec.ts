@@ -4,7 +4,7 @@ import type {
   HistoryChange,
   ChangesPage,
   ChangesQuery,
-  RevisionTime,
+  RevisionTimeLookupResult,
   RevisionTimeQuery,
   PastVersion,
   Stamp,
@@ -12,12 +12,12 @@ import type {
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { keyRangeFromEtcd } from "../../engine/kv/txn/transaction-codec.ts";
-import { raftCodecOf } from "./definition.ts";
+import { codecOfNativeMessage } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 import type {
   Change as WireChange,
   ChangesArgs,
-  Outgoing,
+  MessageToSend,
   PastVersion as WireVersion,
   Stamp as WireStamp,
 } from "./wire.ts";
@@ -25,9 +25,9 @@ import type {
 export const HISTORY_CHANGES_RPC: ServedRpc<ChangesQuery, ChangesPage> = {
   path: "/raft.History/Changes",
   requestSerialize: ({ range, ...rest }) =>
-    raftCodecOf("raft.ChangesArgs").encode({ ...rest, ...rangeToWire(range) }),
+    codecOfNativeMessage("raft.ChangesArgs").encode({ ...rest, ...rangeToWire(range) }),
   requestDeserialize: (bytes) => {
-    const { key, rangeEnd, ...rest } = raftCodecOf("raft.ChangesArgs").decode(bytes);
+    const { key, rangeEnd, ...rest } = codecOfNativeMessage("raft.ChangesArgs").decode(bytes);
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
       if (rest[name] < 0) throw invalidArgumentError(`${name} must not be negative`);
     if (key.length + rangeEnd.length === 0)
@@ -35,31 +35,31 @@ export const HISTORY_CHANGES_RPC: ServedRpc<ChangesQuery, ChangesPage> = {
     return { ...rest, range: keyRangeFromEtcd(key.toString("latin1"), rangeEnd.toString("latin1")) };
   },
   responseSerialize: ({ changes, isPartial, ...rest }) =>
-    raftCodecOf("raft.ChangesReply").encode({
+    codecOfNativeMessage("raft.ChangesReply").encode({
       ...rest,
       changes: changes.map(changeToWire),
       partial: isPartial,
     }),
   responseDeserialize: (bytes) => {
-    const { changes, partial, ...rest } = raftCodecOf("raft.ChangesReply").decode(bytes);
+    const { changes, partial, ...rest } = codecOfNativeMessage("raft.ChangesReply").decode(bytes);
     return { ...rest, changes: changes.map(changeFromWire), isPartial: partial };
   },
 };
 
-export const REVISION_TIME_RPC: ServedRpc<RevisionTimeQuery, RevisionTime> = {
+export const REVISION_TIME_RPC: ServedRpc<RevisionTimeQuery, RevisionTimeLookupResult> = {
   path: "/raft.History/Moment",
-  requestSerialize: (query) => raftCodecOf("raft.MomentArgs").encode(query),
+  requestSerialize: (query) => codecOfNativeMessage("raft.MomentArgs").encode(query),
   requestDeserialize: (bytes) => {
-    const { revision, timeMs } = raftCodecOf("raft.MomentArgs").decode(bytes);
+    const { revision, timeMs } = codecOfNativeMessage("raft.MomentArgs").decode(bytes);
     if (revision < 0) throw invalidArgumentError("revision must not be negative");
     if (revision > 0 && timeMs !== 0) throw invalidArgumentError("give either revision or timeMs");
     return revision > 0 ? { revision } : { timeMs };
   },
-  responseSerialize: (moment) => raftCodecOf("raft.MomentReply").encode(moment),
-  responseDeserialize: (bytes) => raftCodecOf("raft.MomentReply").decode(bytes),
+  responseSerialize: (moment) => codecOfNativeMessage("raft.MomentReply").encode(moment),
+  responseDeserialize: (bytes) => codecOfNativeMessage("raft.MomentReply").decode(bytes),
 };
 
-function rangeToWire({ start, end }: KeyRange): Outgoing<ChangesArgs> {
+function rangeToWire({ start, end }: KeyRange): MessageToSend<ChangesArgs> {
   // A KeyRange that ends at "" or "\0" is empty. On the wire, however, a `rangeEnd` of "" means a single key, and "\0"
   // means no upper bound. So send a different empty range.
   if (end === "" || end === "\0") return { key: "\x01", rangeEnd: "\x01" };
@@ -72,7 +72,7 @@ function changeToWire({
   previous,
   isPreviousCompacted,
   ...current
-}: HistoryChange): Outgoing<WireChange> {
+}: HistoryChange): MessageToSend<WireChange> {
   return {
     key,
     current: { ...current, lease: leaseText(current.lease) },
@@ -84,16 +84,16 @@ function changeToWire({
 
 function changeFromWire({ key, current, stamp, previous, previousCompacted }: WireChange): HistoryChange {
   return {
-    ...versionFromWire(current),
+    ...keyVersionFromWire(current),
     key: key.toString("latin1"),
     isDeletion: current.version === 0,
     stamp: stamp && stampFromWire(stamp),
-    previous: previous && versionFromWire(previous),
+    previous: previous && keyVersionFromWire(previous),
     isPreviousCompacted: previousCompacted,
   };
 }
 
-function versionFromWire({ lease, value, ...numbers }: WireVersion): PastVersion {
+function keyVersionFromWire({ lease, value, ...numbers }: WireVersion): PastVersion {
   return { ...numbers, lease: BigInt(lease), value: value.toString("latin1") };
 }
 

@@ -1,13 +1,13 @@
 /** Codecs that convert the requests and responses of the Limits service to and from their raft.proto messages. */
 import { decodeUtf8OrNull } from "../../base/byte-string.ts";
 import { invalidArgumentError } from "../../base/received.ts";
-import { LIMIT_MEASURES, type Limit, type LimitMeasure } from "../../engine/kv/limits.ts";
-import { raftCodecOf } from "./definition.ts";
+import { LIMIT_KINDS, type UsageLimit, type LimitKind } from "../../engine/kv/limits.ts";
+import { codecOfNativeMessage } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
-import type { Limit as LimitMessage, ListLimitsArgs, Outgoing } from "./wire.ts";
+import type { Limit as LimitMessage, ListLimitsArgs, MessageToSend } from "./wire.ts";
 
 export interface LimitChange {
-  readonly former: Limit | null;
+  readonly former: UsageLimit | null;
 }
 
 /**
@@ -15,13 +15,13 @@ export interface LimitChange {
  * documents the fields.
  */
 export interface LimitUsage {
-  readonly measure: LimitMeasure;
+  readonly measure: LimitKind;
   readonly used?: number | undefined;
   readonly reached: number;
 }
 
 export interface LimitStatus {
-  readonly limit: Limit;
+  readonly limit: UsageLimit;
   readonly uses: readonly LimitUsage[];
 }
 
@@ -30,34 +30,35 @@ export interface LimitList {
   readonly silentMembers: readonly string[];
 }
 
-function limitChangeRpc(path: string): ServedRpc<Limit, LimitChange> {
+function limitChangeRpc(path: string): ServedRpc<UsageLimit, LimitChange> {
   return {
     path,
-    requestSerialize: (limit) => raftCodecOf("raft.Limit").encode(limitToWire(limit)),
-    requestDeserialize: (bytes) => limitFromWire(raftCodecOf("raft.Limit").decode(bytes)),
+    requestSerialize: (limit) => codecOfNativeMessage("raft.Limit").encode(limitToWire(limit)),
+    requestDeserialize: (bytes) => limitFromWire(codecOfNativeMessage("raft.Limit").decode(bytes)),
     responseSerialize: ({ former }) =>
-      raftCodecOf("raft.LimitChange").encode({ former: former && limitToWire(former) }),
+      codecOfNativeMessage("raft.LimitChange").encode({ former: former && limitToWire(former) }),
     responseDeserialize: (bytes) => {
-      const { former } = raftCodecOf("raft.LimitChange").decode(bytes);
+      const { former } = codecOfNativeMessage("raft.LimitChange").decode(bytes);
       return { former: former && limitFromWire(former) };
     },
   };
 }
 
-export const SET_LIMIT_RPC: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/SetLimit");
-export const REMOVE_LIMIT_RPC: ServedRpc<Limit, LimitChange> = limitChangeRpc("/raft.Limits/RemoveLimit");
+export const SET_LIMIT_RPC: ServedRpc<UsageLimit, LimitChange> = limitChangeRpc("/raft.Limits/SetLimit");
+export const REMOVE_LIMIT_RPC: ServedRpc<UsageLimit, LimitChange> =
+  limitChangeRpc("/raft.Limits/RemoveLimit");
 
 export const LIST_LIMITS_RPC: ServedRpc<ListLimitsArgs, LimitList> = {
   path: "/raft.Limits/ListLimits",
-  requestSerialize: (request) => raftCodecOf("raft.ListLimitsArgs").encode(request),
-  requestDeserialize: (bytes) => raftCodecOf("raft.ListLimitsArgs").decode(bytes),
+  requestSerialize: (request) => codecOfNativeMessage("raft.ListLimitsArgs").encode(request),
+  requestDeserialize: (bytes) => codecOfNativeMessage("raft.ListLimitsArgs").decode(bytes),
   responseSerialize: ({ limits, silentMembers }) =>
-    raftCodecOf("raft.LimitList").encode({
+    codecOfNativeMessage("raft.LimitList").encode({
       limits: limits.map(({ limit, uses }) => ({ limit: limitToWire(limit), uses })),
       silentMembers,
     }),
   responseDeserialize: (bytes) => {
-    const { limits, silentMembers } = raftCodecOf("raft.LimitList").decode(bytes);
+    const { limits, silentMembers } = codecOfNativeMessage("raft.LimitList").decode(bytes);
     return {
       limits: limits.map(({ limit, uses }) => ({ limit: limitFromWire(limit), uses })),
       silentMembers,
@@ -65,7 +66,7 @@ export const LIST_LIMITS_RPC: ServedRpc<ListLimitsArgs, LimitList> = {
   },
 };
 
-function limitToWire({ scope, name, isDryRun, ...numbers }: Limit): Outgoing<LimitMessage> {
+function limitToWire({ scope, name, isDryRun, ...numbers }: UsageLimit): MessageToSend<LimitMessage> {
   return {
     ...numbers,
     [scope]: scope === "user" ? (decodeUtf8OrNull(name) ?? name) : name,
@@ -73,11 +74,11 @@ function limitToWire({ scope, name, isDryRun, ...numbers }: Limit): Outgoing<Lim
   };
 }
 
-function limitFromWire(message: LimitMessage): Limit {
+function limitFromWire(message: LimitMessage): UsageLimit {
   const { prefix, user, dryRun } = message;
   if (user !== "" && prefix.length > 0)
     throw invalidArgumentError("a limit is for a prefix or for a user, not for both");
-  const given = LIMIT_MEASURES.filter((measure) => message[measure] !== undefined);
+  const given = LIMIT_KINDS.filter((measure) => message[measure] !== undefined);
   return {
     scope: user === "" ? "prefix" : "user",
     name: (user === "" ? prefix : Buffer.from(user)).toString("latin1"),

@@ -5,13 +5,13 @@
  * An encoded field consists of a tag and a value. The tag is the field number times 8, plus the wire type.
  */
 import protobuf from "protobufjs";
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import type { ByteChain } from "../../base/byte-chain.ts";
-import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
+import { ZeroCopyMessageWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { writeLengthPrefix } from "../grpc/message.ts";
 import { type FastCodec, FAST_CODECS } from "./fast-codecs.ts";
-import type { ListWriter, Outgoing } from "./wire.ts";
+import type { RepeatedFieldWriter, MessageToSend } from "./wire.ts";
 import { invalidArgumentError } from "../../base/received.ts";
 
 /** The two protobuf wire types that the schemas use. */
@@ -19,7 +19,7 @@ const VARINT_WIRE_TYPE = 0;
 const LENGTH_DELIMITED = 2;
 
 /** The name of a schema option for bytes fields. A field with this option is decoded as a MessageCursor, which avoids a copy. */
-export const AS_CURSOR_OPTION = "asCursor";
+export const DECODE_AS_CURSOR_FIELD_OPTION = "asCursor";
 
 type Message = Record<string, unknown>;
 
@@ -81,7 +81,7 @@ interface Field {
 }
 
 /** One writer is shared by all messages, which is safe because encoding is never re-entered. */
-const writer = new ChainWriter();
+const writer = new ZeroCopyMessageWriter();
 
 const codecs = new Map<CodecOptions, Map<protobuf.Type, MessageCodec>>();
 
@@ -108,7 +108,7 @@ export class MessageCodec<M extends object = object> {
     this.#maxFields = options.maxFields;
     this.#fastCodec = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
     this.#fields = type.fieldsArray
-      .map((field) => describeField(field, options))
+      .map((field) => buildFieldDescriptor(field, options))
       .toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;
@@ -121,7 +121,7 @@ export class MessageCodec<M extends object = object> {
   }
 
   /** Encodes a message, leaving `freeBytes` in front of it for the caller to fill. */
-  encode(message: Outgoing<M>, freeBytes = 0): Buffer {
+  encode(message: MessageToSend<M>, freeBytes = 0): Buffer {
     this.#writeTopLevelMessage(message);
     return writer.toBuffer(freeBytes);
   }
@@ -130,7 +130,7 @@ export class MessageCodec<M extends object = object> {
    * Encodes a message, preceded by gRPC's length prefix. Large bytes fields are referenced instead of copied, so the
    * caller must not modify them.
    */
-  frameZeroCopy(message: Outgoing<M>): Buffer | ByteChain {
+  encodeLengthPrefixedZeroCopy(message: MessageToSend<M>): Buffer | ByteChain {
     this.#writeTopLevelMessage(message);
     writeLengthPrefix(writer);
     return writer.toChain();
@@ -172,13 +172,13 @@ export class MessageCodec<M extends object = object> {
   }
 
   #fieldByName(name: PropertyKey): Field {
-    return defined(
+    return requireDefined(
       this.#fields.find((field) => field.name === name),
       "the generated types are stale",
     );
   }
 
-  #writeTopLevelMessage(message: Outgoing<M>): void {
+  #writeTopLevelMessage(message: MessageToSend<M>): void {
     writer.clear();
     if (this.#fastCodec?.write(writer, message) !== true) this.#write(message as Message);
   }
@@ -188,7 +188,7 @@ export class MessageCodec<M extends object = object> {
       const value = message[field.name];
       if (value === undefined || value === field.defaultValue) continue;
       if (!field.isRepeated) this.#writeField(field, value);
-      else if (typeof value === "function") (value as ListWriter)(writer, field.tag >>> 3);
+      else if (typeof value === "function") (value as RepeatedFieldWriter)(writer, field.tag >>> 3);
       else for (const element of (value as unknown[]).toReversed()) this.#writeField(field, element);
     }
   }
@@ -261,13 +261,13 @@ function readValue(field: Field, cursor: MessageCursor): unknown {
   }
 }
 
-function describeField(field: protobuf.Field, options: CodecOptions): Field {
+function buildFieldDescriptor(field: protobuf.Field, options: CodecOptions): Field {
   const type = field.resolve().resolvedType;
   const values = type instanceof protobuf.Enum ? type : null;
   const message = type instanceof protobuf.Type ? MessageCodec.of(type, options) : null;
   let kind = options.representationByType[values === null ? field.type : "enum"];
   if (message !== null) kind = "message";
-  if (field.getOption(AS_CURSOR_OPTION) === true) kind = "cursor";
+  if (field.getOption(DECODE_AS_CURSOR_FIELD_OPTION) === true) kind = "cursor";
   assert(kind !== undefined, `${field.fullName} has an unsupported type`);
   const hasLength = !INTEGER_KINDS.includes(kind as IntegerKind);
   // Packed repeated fields are not supported. The only one is `filters` of a watch request, which servers decode by

@@ -8,7 +8,12 @@ import {
   type SnapshotChunkReply,
 } from "../../engine/node/peer-message.ts";
 import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
-import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo, Outgoing } from "./wire.ts";
+import type {
+  InstallSnapshotArgs,
+  WireInstallSnapshotReply,
+  WireSnapshotInfo,
+  MessageToSend,
+} from "./wire.ts";
 
 type SnapshotInfo = SnapshotChunk["info"];
 
@@ -17,7 +22,7 @@ const MAX_SNAPSHOT_BYTES = 2 ** 40;
 
 const CHECKSUM_PATTERN = /^[0-9a-f]{8}$/;
 
-export function chunkToWire(chunk: SnapshotChunk, clusterId: string): Outgoing<InstallSnapshotArgs> {
+export function chunkToWire(chunk: SnapshotChunk, clusterId: string): MessageToSend<InstallSnapshotArgs> {
   const { term, leaderId, info, offset, data } = chunk;
   const { position, totalBytes, checksum } = info;
   return {

@@ -42,20 +42,21 @@ export type MethodNames = { readonly [Name in keyof Services]: keyof Services[Na
  * Writes the elements of a repeated field directly to `out`, which avoids a buffer for each element. It must write them
  * in reverse order, because messages are encoded back to front.
  */
-export type ListWriter = (out: MessageWriter, fieldNumber: number) => void;
+export type RepeatedFieldWriter = (out: MessageWriter, fieldNumber: number) => void;
 
 /** A message to be sent. Any field can be left out. */
-export type Outgoing<Message> = {
+export type MessageToSend<Message> = {
   readonly [Field in keyof Message]?: OutgoingValue<Message[Field]> | undefined;
 };
 
 type OutgoingValue<Value> = Value extends Buffer | MessageCursor
   ? Uint8Array | ByteString
   : Value extends readonly (infer Element)[]
-    ? readonly OutgoingValue<Element>[] | (Element extends Buffer | MessageCursor ? ListWriter : never)
+    ? | readonly OutgoingValue<Element>[]
+      | (Element extends Buffer | MessageCursor ? RepeatedFieldWriter : never)
     : Value extends bigint
       ? bigint | number
-      : Outgoing<Value>;
+      : MessageToSend<Value>;
 
 /** A message of raft.proto in JSON, where bytes are strings in base64. */
 export type AsJson<Value> = Value extends Buffer

@@ -98,7 +98,7 @@ function invalidArgument(message) {
 
 // src/sdk/arguments.ts
 var ZERO_BYTE = Buffer.from([0]);
-function bytesArgument(given, what) {
+function parseBytesArgument(given, what) {
   if (given instanceof Uint8Array)
     return Buffer.from(given);
   if (typeof given !== "string")
@@ -107,20 +107,20 @@ function bytesArgument(given, what) {
     throw invalidArgument(`${what} has a lone surrogate, which UTF-8 cannot express`);
   return Buffer.from(given);
 }
-function keyArgument(key) {
-  const bytes = bytesArgument(key, "a key");
+function parseKeyArgument(key) {
+  const bytes = parseBytesArgument(key, "a key");
   if (bytes.length === 0)
     throw invalidArgument("a key must not be empty");
   return bytes;
 }
-function rangeArgument(keys) {
+function parseRangeArgument(keys) {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
-    return { key: keyArgument(keys) };
+    return { key: parseKeyArgument(keys) };
   if (keys.key === undefined === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
   if (keys.key !== undefined)
-    return { key: keyArgument(keys.key) };
-  const prefix = bytesArgument(keys.prefix, "a prefix");
+    return { key: parseKeyArgument(keys.key) };
+  const prefix = parseBytesArgument(keys.prefix, "a prefix");
   const last = prefix.findLastIndex((byte) => byte < 255);
   const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
   return { key: prefix.length === 0 ? ZERO_BYTE : prefix, range_end: end };
@@ -128,12 +128,12 @@ function rangeArgument(keys) {
 function keyAfter(key) {
   return Buffer.concat([key, ZERO_BYTE]);
 }
-function integerArgument(given, name, least = 1) {
+function parseIntegerArgument(given, name, least = 1) {
   if (given === undefined || Number.isSafeInteger(given) && given >= least)
     return given ?? 0;
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
 }
-function requireType(given, type, name) {
+function requireTypeIfDefined(given, type, name) {
   if (given !== undefined && typeof given !== type)
     throw invalidArgument(`${name} must be a ${type}, not ${typeof given}`);
 }
@@ -146,15 +146,15 @@ function leaseIdOf(lease) {
 function builtInTypeOf(given) {
   return Object.prototype.toString.call(given).slice("[object ".length, -1);
 }
-function requireKnownFields(given, ...names) {
+function rejectUnknownFields(given, ...names) {
   if (builtInTypeOf(given) !== "Object")
     throw invalidArgument(`expected an object with ${names.join(", ")}, not ${builtInTypeOf(given)}`);
   const unknown = Object.keys(given).find((name) => !names.includes(name));
   if (unknown !== undefined)
     throw invalidArgument(`${unknown} is unknown here: use ${names.join(", ")}`);
 }
-function requireKnownOptions(options, ...names) {
-  requireKnownFields(options, ...names, "timeoutMs", "signal");
+function rejectUnknownOptions(options, ...names) {
+  rejectUnknownFields(options, ...names, "timeoutMs", "signal");
 }
 
 // src/base/time.ts
@@ -193,7 +193,7 @@ function linkedAbortController(...signals) {
     onAbort(controller.signal, onAbort(signal, () => controller.abort(signal?.reason)));
   return controller;
 }
-function withinBudget(work, budget) {
+function raceAgainstDeadline(work, budget) {
   let [timer, forget] = [];
   return new Promise((resolve, reject) => {
     timer = setTimeout(() => resolve(undefined), Math.ceil(timeLeftMs(budget)));
@@ -205,7 +205,10 @@ function withinBudget(work, budget) {
   });
 }
 async function sleep(ms, { deadline = Infinity, signal }) {
-  await withinBudget(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
+  await raceAgainstDeadline(new Promise(() => {}), {
+    deadline: Math.min(deadline, performance.now() + ms),
+    signal
+  });
 }
 
 // src/sdk/abortable-generator.ts
@@ -260,7 +263,7 @@ function assert(condition, message) {
   if (!condition)
     throw new AssertionError(message);
 }
-function defined(value, message) {
+function requireDefined(value, message) {
   assert(value !== undefined && value !== null, message);
   return value;
 }
@@ -275,7 +278,7 @@ function schemaFromJson(json) {
   return new import_protobufjs.default.Root().addJSON(JSON.parse(json));
 }
 function resolveSchemaMethod(root, service, name) {
-  const method = defined(root.lookupService(service).methods[name], `proto/ has no ${service}/${name}`);
+  const method = requireDefined(root.lookupService(service).methods[name], `proto/ has no ${service}/${name}`);
   method.resolve();
   return method;
 }
@@ -312,7 +315,7 @@ class ByteChain {
 
 // src/base/text.ts
 var strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-function encodeText(text) {
+function encodeWtf8(text) {
   if (text.isWellFormed())
     return Buffer.from(text, "utf8");
   const bytes = [];
@@ -325,11 +328,11 @@ function encodeText(text) {
   }
   return Buffer.from(bytes);
 }
-function decodeTextAt(bytes, start, end) {
+function decodeWtf8At(bytes, start, end) {
   const text = bytes.toString("utf8", start, end);
-  return text.includes("�") ? decodeText(bytes.subarray(start, end)) : text;
+  return text.includes("�") ? decodeWtf8(bytes.subarray(start, end)) : text;
 }
-function decodeText(bytes) {
+function decodeWtf8(bytes) {
   try {
     return strictDecoder.decode(bytes);
   } catch {
@@ -354,7 +357,7 @@ function decodeWithSurrogates(bytes) {
   } catch {
     return null;
   }
-  return encodeText(text).equals(bytes) ? text : null;
+  return encodeWtf8(text).equals(bytes) ? text : null;
 }
 function surrogateAt(bytes, at) {
   const [first, second, third] = [bytes[at], bytes[at + 1], bytes[at + 2]];
@@ -460,9 +463,9 @@ class MessageCursor {
       this.offset = at;
       return value;
     }
-    return this.readLongVarint();
+    return this.readVarint64();
   }
-  readLongVarint() {
+  readVarint64() {
     let value = 0;
     let complement = 0;
     for (let scale = 1;scale < 2 ** 63; scale *= 128) {
@@ -479,18 +482,18 @@ class MessageCursor {
     return sign === 0 ? Math.min(value, MAX_INT64_AS_DOUBLE) : -complement - 1;
   }
   readText() {
-    const start = this.#skipLengthDelimited();
-    const text = decodeTextAt(this.bytes, start, this.offset);
+    const start = this.#skipFieldAndGetContentOffset();
+    const text = decodeWtf8At(this.bytes, start, this.offset);
     if (text === null)
       throw malformedMessageError("a string is not valid UTF-8");
     return text;
   }
   readByteString() {
-    const start = this.#skipLengthDelimited();
+    const start = this.#skipFieldAndGetContentOffset();
     return this.bytes.toString("latin1", start, this.offset);
   }
   readMessage() {
-    const start = this.#skipLengthDelimited();
+    const start = this.#skipFieldAndGetContentOffset();
     return new MessageCursor(this.bytes, start, this.offset);
   }
   readBigInt() {
@@ -520,7 +523,7 @@ class MessageCursor {
     return this.readBigInt();
   }
   readBytes() {
-    const start = this.#skipLengthDelimited();
+    const start = this.#skipFieldAndGetContentOffset();
     return sliceOrCopy(this.bytes, start, this.offset);
   }
   advance(byteLength) {
@@ -532,11 +535,11 @@ class MessageCursor {
     let openGroups = 0;
     for (let type = wireType;; type = this.readInteger() & 7) {
       if (type === WIRE_VARINT)
-        this.readLongVarint();
+        this.readVarint64();
       else if (type === WIRE_FIXED64)
         this.advance(8);
       else if (type === WIRE_LENGTH_DELIMITED)
-        this.#skipLengthDelimited();
+        this.#skipFieldAndGetContentOffset();
       else if (type === WIRE_FIXED32)
         this.advance(4);
       else if (type === WIRE_START_GROUP)
@@ -549,7 +552,7 @@ class MessageCursor {
         return;
     }
   }
-  #skipLengthDelimited() {
+  #skipFieldAndGetContentOffset() {
     const length = this.readInteger();
     const start = this.offset;
     this.advance(length);
@@ -574,40 +577,40 @@ var MAX_REUSED_BUFFER_BYTES = 1024 * 1024;
 
 class MessageWriter {
   #bytes;
-  #startOffset;
+  #messageStartOffset;
   constructor(capacity = INITIAL_BUFFER_BYTES) {
     this.#bytes = Buffer.allocUnsafe(capacity);
-    this.#startOffset = this.#bytes.length;
+    this.#messageStartOffset = this.#bytes.length;
   }
   get byteLength() {
-    return this.#bytes.length - this.#startOffset;
+    return this.#bytes.length - this.#messageStartOffset;
   }
   get buffer() {
     return this.#bytes;
   }
-  get startOffset() {
-    return this.#startOffset;
+  get messageStartOffset() {
+    return this.#messageStartOffset;
   }
   truncateTo(byteLength) {
-    this.#startOffset = this.#bytes.length - byteLength;
+    this.#messageStartOffset = this.#bytes.length - byteLength;
   }
   clear() {
     if (this.#bytes.length > MAX_REUSED_BUFFER_BYTES)
       this.#bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
-    this.#startOffset = this.#bytes.length;
+    this.#messageStartOffset = this.#bytes.length;
   }
-  redirectInto(target, end) {
+  setOutputBuffer(target, end) {
     this.#bytes = target;
-    this.#startOffset = end;
+    this.#messageStartOffset = end;
   }
   toBuffer(freeBytes) {
-    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#startOffset);
-    this.#bytes.copy(copy, freeBytes, this.#startOffset);
+    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#messageStartOffset);
+    this.#bytes.copy(copy, freeBytes, this.#messageStartOffset);
     return copy;
   }
   writeInteger(value) {
-    if (value >= 0 && value < 128 && this.#startOffset > 0)
-      this.#bytes[--this.#startOffset] = value;
+    if (value >= 0 && value < 128 && this.#messageStartOffset > 0)
+      this.#bytes[--this.#messageStartOffset] = value;
     else if (value >= 0 && value < 2 ** 31)
       this.#writeVarint32(value | 0);
     else
@@ -640,7 +643,7 @@ class MessageWriter {
     const at = this.reserve(value.length);
     this.#bytes.set(value, at);
   }
-  writeRange({ bytes, start, length }) {
+  writeByteRange({ bytes, start, length }) {
     const at = this.reserve(length);
     bytes.copy(this.#bytes, at, start, start + length);
   }
@@ -681,10 +684,10 @@ class MessageWriter {
       this.writeBytes(value);
     this.prependFieldHeader(number, before);
   }
-  writeRangeField(number, range) {
+  writeByteRangeField(number, range) {
     if (range.length === 0)
       return;
-    this.writeRange(range);
+    this.writeByteRange(range);
     this.writeInteger(range.length);
     this.writeInteger(bytesTag(number));
   }
@@ -703,16 +706,16 @@ class MessageWriter {
     this.#bytes[at] = low;
   }
   reserve(byteLength) {
-    if (byteLength > this.#startOffset) {
-      const usedBytes = this.#bytes.length - this.#startOffset;
+    if (byteLength > this.#messageStartOffset) {
+      const usedBytes = this.#bytes.length - this.#messageStartOffset;
       const larger = Buffer.allocUnsafe(2 * (usedBytes + byteLength));
       const start = larger.length - usedBytes;
-      this.#bytes.copy(larger, start, this.#startOffset);
+      this.#bytes.copy(larger, start, this.#messageStartOffset);
       this.#bytes = larger;
-      this.#startOffset = start;
+      this.#messageStartOffset = start;
     }
-    this.#startOffset -= byteLength;
-    return this.#startOffset;
+    this.#messageStartOffset -= byteLength;
+    return this.#messageStartOffset;
   }
 }
 var sharedWriter = new MessageWriter;
@@ -720,49 +723,49 @@ var sharedWriter = new MessageWriter;
 // src/base/protobuf/chain-writer.ts
 var MIN_ZERO_COPY_FIELD_BYTES = 1024;
 
-class ChainWriter extends MessageWriter {
-  #referencedFields = [];
-  #referencedBytes = 0;
+class ZeroCopyMessageWriter extends MessageWriter {
+  #zeroCopyFields = [];
+  #zeroCopyByteCount = 0;
   get byteLength() {
-    return this.#bufferedBytes + this.#referencedBytes;
+    return this.#bufferedBytes + this.#zeroCopyByteCount;
   }
   get #bufferedBytes() {
-    return this.buffer.length - this.startOffset;
+    return this.buffer.length - this.messageStartOffset;
   }
   clear() {
     super.clear();
-    if (this.#referencedBytes > 0)
-      [this.#referencedFields, this.#referencedBytes] = [[], 0];
+    if (this.#zeroCopyByteCount > 0)
+      [this.#zeroCopyFields, this.#zeroCopyByteCount] = [[], 0];
   }
   writeBytes(value) {
     if (value.length < MIN_ZERO_COPY_FIELD_BYTES || !Buffer.isBuffer(value))
       super.writeBytes(value);
     else
-      this.writeRange({ bytes: value, start: 0, length: value.length });
+      this.writeByteRange({ bytes: value, start: 0, length: value.length });
   }
-  writeRange(range) {
+  writeByteRange(range) {
     if (range.length < MIN_ZERO_COPY_FIELD_BYTES)
-      return super.writeRange(range);
-    this.#referencedFields.push({ range, bufferedBytesAfter: this.#bufferedBytes });
-    this.#referencedBytes += range.length;
+      return super.writeByteRange(range);
+    this.#zeroCopyFields.push({ range, bufferedBytesAfterField: this.#bufferedBytes });
+    this.#zeroCopyByteCount += range.length;
   }
   toBuffer(freeBytes) {
-    if (this.#referencedBytes === 0)
+    if (this.#zeroCopyByteCount === 0)
       return super.toBuffer(freeBytes);
-    const chain = this.#interleaveReferencedFields(this.buffer, this.startOffset);
+    const chain = this.#interleaveZeroCopyFields(this.buffer, this.messageStartOffset);
     const copy = Buffer.allocUnsafe(freeBytes + chain.length);
     chain.copy(copy, freeBytes, 0, chain.length);
     return copy;
   }
   toChain() {
     const own = super.toBuffer(0);
-    return this.#referencedBytes === 0 ? own : this.#interleaveReferencedFields(own, 0);
+    return this.#zeroCopyByteCount === 0 ? own : this.#interleaveZeroCopyFields(own, 0);
   }
-  #interleaveReferencedFields(bytes, first) {
+  #interleaveZeroCopyFields(bytes, first) {
     const ranges = [];
     let start = first;
-    for (const { range, bufferedBytesAfter } of this.#referencedFields.toReversed()) {
-      const end = bytes.length - bufferedBytesAfter;
+    for (const { range, bufferedBytesAfterField } of this.#zeroCopyFields.toReversed()) {
+      const end = bytes.length - bufferedBytesAfterField;
       ranges.push({ bytes, start, length: end - start }, range);
       start = end;
     }
@@ -773,7 +776,7 @@ class ChainWriter extends MessageWriter {
 }
 
 // src/net/grpc/http2/frame.ts
-var FRAME = {
+var FRAME_TYPE = {
   data: 0,
   headers: 1,
   priority: 2,
@@ -786,19 +789,23 @@ var FRAME = {
   continuation: 9
 };
 var STREAM_FRAME_TYPES = new Set([
-  FRAME.data,
-  FRAME.headers,
-  FRAME.priority,
-  FRAME.resetStream,
-  FRAME.continuation
+  FRAME_TYPE.data,
+  FRAME_TYPE.headers,
+  FRAME_TYPE.priority,
+  FRAME_TYPE.resetStream,
+  FRAME_TYPE.continuation
 ]);
-var CONNECTION_FRAME_TYPES = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
-var PRIORITY_BYTES = 5;
+var CONNECTION_FRAME_TYPES = new Set([
+  FRAME_TYPE.settings,
+  FRAME_TYPE.ping,
+  FRAME_TYPE.goAway
+]);
+var PRIORITY_FIELDS_SIZE_BYTES = 5;
 var FIXED_PAYLOAD_SIZES = new Map([
-  [FRAME.priority, PRIORITY_BYTES],
-  [FRAME.resetStream, 4],
-  [FRAME.ping, 8],
-  [FRAME.windowUpdate, 4]
+  [FRAME_TYPE.priority, PRIORITY_FIELDS_SIZE_BYTES],
+  [FRAME_TYPE.resetStream, 4],
+  [FRAME_TYPE.ping, 8],
+  [FRAME_TYPE.windowUpdate, 4]
 ]);
 
 // src/net/grpc/spare-buffers.ts
@@ -852,7 +859,7 @@ function lengthPrefixOf(byteLength) {
 function writeLengthPrefix(writer) {
   writer.writeBytes(lengthPrefixOf(writer.byteLength));
 }
-var MIN_FILL_RATIO_FOR_ZERO_COPY = 7 / 8;
+var MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY = 7 / 8;
 
 // src/net/wire/fast-codecs.ts
 var CLUSTER_ID_FIELD = 16;
@@ -860,9 +867,9 @@ var MAX_SCANNED_FIELDS = 2048;
 var NO_BYTES = Buffer.alloc(0);
 var EMPTY_LIST = [];
 
-class ScannedFields {
+class MessageFieldScanner {
   clusterId = "";
-  repeatedField = [];
+  elementsOfSoleRepeatedField = [];
   #integers = Array.from({ length: 32 }, () => 0);
   #presentFieldMask = 0;
   #cachedClusterId = "";
@@ -870,16 +877,16 @@ class ScannedFields {
   scan(cursor, integerBits, listTag = -1) {
     this.clusterId = "";
     this.#presentFieldMask = 0;
-    if (this.repeatedField.length > 0)
-      this.repeatedField = [];
+    if (this.elementsOfSoleRepeatedField.length > 0)
+      this.elementsOfSoleRepeatedField = [];
     for (let fields = 0;cursor.offset < cursor.end; fields++) {
       if (fields === MAX_SCANNED_FIELDS)
         return false;
       const tag = cursor.readInteger();
       const number = tag >>> 3;
       if (tag === listTag)
-        this.repeatedField.push(cursor.readMessage());
-      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & CLUSTER_ID_MASK_BIT) !== 0)
+        this.elementsOfSoleRepeatedField.push(cursor.readMessage());
+      else if (tag === bytesTag(CLUSTER_ID_FIELD) && (integerBits & MAY_HAVE_CLUSTER_ID_BIT) !== 0)
         this.#readClusterId(cursor);
       else if (number === 0 || number >= 32 || tag !== integerTag(number))
         return false;
@@ -893,11 +900,11 @@ class ScannedFields {
     return true;
   }
   takeRepeatedField() {
-    const { repeatedField } = this;
-    if (repeatedField.length === 0)
+    const { elementsOfSoleRepeatedField } = this;
+    if (elementsOfSoleRepeatedField.length === 0)
       return EMPTY_LIST;
-    this.repeatedField = [];
-    return repeatedField;
+    this.elementsOfSoleRepeatedField = [];
+    return elementsOfSoleRepeatedField;
   }
   optionalInteger(number) {
     return (this.#presentFieldMask & 1 << number) === 0 ? undefined : this.#integers[number];
@@ -930,8 +937,8 @@ class ScannedFields {
     this.#cachedClusterIdBytes = Buffer.from(clusterId);
   }
 }
-var scannedFields = new ScannedFields;
-var CLUSTER_ID_MASK_BIT = 1;
+var fieldScanner = new MessageFieldScanner;
+var MAY_HAVE_CLUSTER_ID_BIT = 1;
 function fieldMaskOf(numbers) {
   return Object.values(numbers).reduce((bits, number) => bits | 1 << number, 0);
 }
@@ -959,7 +966,7 @@ var APPEND_FIELDS = {
   toIncarnation: 18,
   runId: 31
 };
-var APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | CLUSTER_ID_MASK_BIT;
+var APPEND_FIELD_MASK = fieldMaskOf(APPEND_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
 var ENTRIES_FIELD = 5;
 var appendEntriesCodec = {
   write(out, message) {
@@ -969,7 +976,7 @@ var appendEntriesCodec = {
     writeOptionalInteger(out, APPEND_FIELDS.runId, message.runId);
     writeOptionalInteger(out, APPEND_FIELDS.toIncarnation, message.toIncarnation);
     writeOptionalInteger(out, APPEND_FIELDS.to, message.to);
-    scannedFields.writeClusterId(out, message.clusterId);
+    fieldScanner.writeClusterId(out, message.clusterId);
     writeInteger(out, APPEND_FIELDS.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES_FIELD);
     writeInteger(out, APPEND_FIELDS.prevLogTerm, message.prevLogTerm);
@@ -979,20 +986,20 @@ var appendEntriesCodec = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
+    if (!fieldScanner.scan(cursor, APPEND_FIELD_MASK, bytesTag(ENTRIES_FIELD)))
       return null;
     return {
-      term: scannedFields.integer(APPEND_FIELDS.term),
-      leaderId: scannedFields.integer(APPEND_FIELDS.leaderId),
-      prevLogIndex: scannedFields.integer(APPEND_FIELDS.prevLogIndex),
-      prevLogTerm: scannedFields.integer(APPEND_FIELDS.prevLogTerm),
-      entries: scannedFields.takeRepeatedField(),
-      leaderCommit: scannedFields.integer(APPEND_FIELDS.leaderCommit),
-      clusterId: scannedFields.clusterId,
-      to: scannedFields.optionalInteger(APPEND_FIELDS.to),
-      toIncarnation: scannedFields.optionalInteger(APPEND_FIELDS.toIncarnation),
+      term: fieldScanner.integer(APPEND_FIELDS.term),
+      leaderId: fieldScanner.integer(APPEND_FIELDS.leaderId),
+      prevLogIndex: fieldScanner.integer(APPEND_FIELDS.prevLogIndex),
+      prevLogTerm: fieldScanner.integer(APPEND_FIELDS.prevLogTerm),
+      entries: fieldScanner.takeRepeatedField(),
+      leaderCommit: fieldScanner.integer(APPEND_FIELDS.leaderCommit),
+      clusterId: fieldScanner.clusterId,
+      to: fieldScanner.optionalInteger(APPEND_FIELDS.to),
+      toIncarnation: fieldScanner.optionalInteger(APPEND_FIELDS.toIncarnation),
       history: null,
-      runId: scannedFields.optionalInteger(APPEND_FIELDS.runId)
+      runId: fieldScanner.optionalInteger(APPEND_FIELDS.runId)
     };
   }
 };
@@ -1028,26 +1035,26 @@ var appendEntriesReplyCodec = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, APPEND_REPLY_FIELD_MASK))
+    if (!fieldScanner.scan(cursor, APPEND_REPLY_FIELD_MASK))
       return null;
     return {
-      term: scannedFields.integer(APPEND_REPLY_FIELDS.term),
-      success: scannedFields.boolean(APPEND_REPLY_FIELDS.success),
-      conflictIndex: scannedFields.integer(APPEND_REPLY_FIELDS.conflictIndex),
-      conflictTerm: scannedFields.integer(APPEND_REPLY_FIELDS.conflictTerm),
-      diskFull: scannedFields.boolean(APPEND_REPLY_FIELDS.diskFull),
-      cannotCallLeader: scannedFields.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
-      isWritingSlowly: scannedFields.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
-      roomBytes: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
-      timeOfDayMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
-      isWatched: scannedFields.boolean(APPEND_REPLY_FIELDS.isWatched),
-      electionTimeoutMs: scannedFields.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
+      term: fieldScanner.integer(APPEND_REPLY_FIELDS.term),
+      success: fieldScanner.boolean(APPEND_REPLY_FIELDS.success),
+      conflictIndex: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictIndex),
+      conflictTerm: fieldScanner.integer(APPEND_REPLY_FIELDS.conflictTerm),
+      diskFull: fieldScanner.boolean(APPEND_REPLY_FIELDS.diskFull),
+      cannotCallLeader: fieldScanner.boolean(APPEND_REPLY_FIELDS.cannotCallLeader),
+      isWritingSlowly: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWritingSlowly),
+      roomBytes: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.roomBytes),
+      timeOfDayMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.timeOfDayMs),
+      isWatched: fieldScanner.boolean(APPEND_REPLY_FIELDS.isWatched),
+      electionTimeoutMs: fieldScanner.optionalInteger(APPEND_REPLY_FIELDS.electionTimeoutMs),
       history: null
     };
   }
 };
 var FORWARD_FIELDS = { checkedIndex: 2, from: 3, to: 17 };
-var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | CLUSTER_ID_MASK_BIT;
+var FORWARD_FIELD_MASK = fieldMaskOf(FORWARD_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
 var COMMANDS_FIELD = 1;
 var forwardCodec = {
   write(out, message) {
@@ -1055,21 +1062,21 @@ var forwardCodec = {
     if (typeof commands !== "function")
       return false;
     writeOptionalInteger(out, FORWARD_FIELDS.to, message.to);
-    scannedFields.writeClusterId(out, message.clusterId);
+    fieldScanner.writeClusterId(out, message.clusterId);
     writeOptionalInteger(out, FORWARD_FIELDS.from, message.from);
     writeInteger(out, FORWARD_FIELDS.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS_FIELD);
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
+    if (!fieldScanner.scan(cursor, FORWARD_FIELD_MASK, bytesTag(COMMANDS_FIELD)))
       return null;
     return {
-      commands: scannedFields.takeRepeatedField().map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
-      checkedIndex: scannedFields.integer(FORWARD_FIELDS.checkedIndex),
-      from: scannedFields.optionalInteger(FORWARD_FIELDS.from),
-      clusterId: scannedFields.clusterId,
-      to: scannedFields.optionalInteger(FORWARD_FIELDS.to)
+      commands: fieldScanner.takeRepeatedField().map(({ bytes, offset, end }) => sliceOrCopy(bytes, offset, end)),
+      checkedIndex: fieldScanner.integer(FORWARD_FIELDS.checkedIndex),
+      from: fieldScanner.optionalInteger(FORWARD_FIELDS.from),
+      clusterId: fieldScanner.clusterId,
+      to: fieldScanner.optionalInteger(FORWARD_FIELDS.to)
     };
   }
 };
@@ -1087,14 +1094,14 @@ var leaderReplyCodec = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, FORWARD_REPLY_FIELD_MASK))
+    if (!fieldScanner.scan(cursor, FORWARD_REPLY_FIELD_MASK))
       return null;
     return {
-      accepted: scannedFields.integer(FORWARD_REPLY_FIELDS.accepted),
+      accepted: fieldScanner.integer(FORWARD_REPLY_FIELDS.accepted),
       refusal: "",
-      rightsIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.rightsIndex),
-      committedIndex: scannedFields.integer(FORWARD_REPLY_FIELDS.committedIndex),
-      committedTerm: scannedFields.integer(FORWARD_REPLY_FIELDS.committedTerm),
+      rightsIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.rightsIndex),
+      committedIndex: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedIndex),
+      committedTerm: fieldScanner.integer(FORWARD_REPLY_FIELDS.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -1104,25 +1111,25 @@ var leaderReplyCodec = {
   }
 };
 var READ_INDEX_FIELDS = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
-var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | CLUSTER_ID_MASK_BIT;
+var READ_INDEX_FIELD_MASK = fieldMaskOf(READ_INDEX_FIELDS) | MAY_HAVE_CLUSTER_ID_BIT;
 var readIndexCodec = {
   write(out, message) {
     writeOptionalInteger(out, READ_INDEX_FIELDS.runId, message.runId);
     writeInteger(out, READ_INDEX_FIELDS.askerTerm, message.askerTerm);
     writeInteger(out, READ_INDEX_FIELDS.askerId, message.askerId);
     writeOptionalInteger(out, READ_INDEX_FIELDS.supportedVersion, message.supportedVersion);
-    scannedFields.writeClusterId(out, message.clusterId);
+    fieldScanner.writeClusterId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, READ_INDEX_FIELD_MASK))
+    if (!fieldScanner.scan(cursor, READ_INDEX_FIELD_MASK))
       return null;
     return {
-      clusterId: scannedFields.clusterId,
-      supportedVersion: scannedFields.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
-      askerId: scannedFields.integer(READ_INDEX_FIELDS.askerId),
-      askerTerm: scannedFields.integer(READ_INDEX_FIELDS.askerTerm),
-      runId: scannedFields.optionalInteger(READ_INDEX_FIELDS.runId)
+      clusterId: fieldScanner.clusterId,
+      supportedVersion: fieldScanner.optionalInteger(READ_INDEX_FIELDS.supportedVersion),
+      askerId: fieldScanner.integer(READ_INDEX_FIELDS.askerId),
+      askerTerm: fieldScanner.integer(READ_INDEX_FIELDS.askerTerm),
+      runId: fieldScanner.optionalInteger(READ_INDEX_FIELDS.runId)
     };
   }
 };
@@ -1137,14 +1144,14 @@ var readIndexReplyCodec = {
     return true;
   },
   read(cursor) {
-    if (!scannedFields.scan(cursor, READ_INDEX_REPLY_FIELD_MASK))
+    if (!fieldScanner.scan(cursor, READ_INDEX_REPLY_FIELD_MASK))
       return null;
     return {
-      index: scannedFields.integer(READ_INDEX_REPLY_FIELDS.index),
+      index: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: scannedFields.integer(READ_INDEX_REPLY_FIELDS.indexTerm)
+      indexTerm: fieldScanner.integer(READ_INDEX_REPLY_FIELDS.indexTerm)
     };
   }
 };
@@ -1165,7 +1172,7 @@ function invalidArgumentError(message) {
 // src/net/wire/message-codec.ts
 var VARINT_WIRE_TYPE = 0;
 var LENGTH_DELIMITED = 2;
-var AS_CURSOR_OPTION = "asCursor";
+var DECODE_AS_CURSOR_FIELD_OPTION = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_PROTO_CODEC_OPTIONS = {
   representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
@@ -1185,7 +1192,7 @@ var DEFAULT_VALUES = {
   cursor: null,
   message: null
 };
-var writer = new ChainWriter;
+var writer = new ZeroCopyMessageWriter;
 var codecs = new Map;
 
 class MessageCodec {
@@ -1201,7 +1208,7 @@ class MessageCodec {
     codecs.set(options, (codecs.get(options) ?? new Map).set(type, this));
     this.#maxFields = options.maxFields;
     this.#fastCodec = options.shortcuts?.[type.fullName];
-    this.#fields = type.fieldsArray.map((field) => describeField(field, options)).toSorted((a, b) => b.tag - a.tag);
+    this.#fields = type.fieldsArray.map((field) => buildFieldDescriptor(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber = [];
     for (const field of this.#fields)
       byNumber[field.tag >>> 3] = field;
@@ -1212,7 +1219,7 @@ class MessageCodec {
     this.#writeTopLevelMessage(message);
     return writer.toBuffer(freeBytes);
   }
-  frameZeroCopy(message) {
+  encodeLengthPrefixedZeroCopy(message) {
     this.#writeTopLevelMessage(message);
     writeLengthPrefix(writer);
     return writer.toChain();
@@ -1248,7 +1255,7 @@ class MessageCodec {
     return this.#fieldByName(name).tag >>> 3;
   }
   #fieldByName(name) {
-    return defined(this.#fields.find((field) => field.name === name), "the generated types are stale");
+    return requireDefined(this.#fields.find((field) => field.name === name), "the generated types are stale");
   }
   #writeTopLevelMessage(message) {
     writer.clear();
@@ -1342,14 +1349,14 @@ function readValue(field, cursor) {
       return String(cursor.readNumberOrBigInt());
   }
 }
-function describeField(field, options) {
+function buildFieldDescriptor(field, options) {
   const type = field.resolve().resolvedType;
   const values = type instanceof import_protobufjs2.default.Enum ? type : null;
   const message = type instanceof import_protobufjs2.default.Type ? MessageCodec.of(type, options) : null;
   let kind = options.representationByType[values === null ? field.type : "enum"];
   if (message !== null)
     kind = "message";
-  if (field.getOption(AS_CURSOR_OPTION) === true)
+  if (field.getOption(DECODE_AS_CURSOR_FIELD_OPTION) === true)
     kind = "cursor";
   assert(kind !== undefined, `${field.fullName} has an unsupported type`);
   const hasLength = !INTEGER_KINDS.includes(kind);
@@ -1398,7 +1405,7 @@ function rpcByName(service, name, options) {
   const codecOf = (side) => {
     const schema = isNative ? cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA) : etcdSchema();
     const type = resolveSchemaMethod(schema, service, name)[side];
-    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
+    return MessageCodec.of(requireDefined(type, `no RPC ${name}`), isNative ? NATIVE_CODEC_OPTIONS : options);
   };
   let [request, response] = [];
   return {
@@ -1430,10 +1437,10 @@ function responseRevision({
 // src/sdk/lease.ts
 var DEFAULT_TTL_SECONDS = 15;
 var RENEWALS_PER_TTL = 6;
-var TTL_FRACTION_UNTIL_LOST = 2 / 3;
+var LEASE_LOST_AFTER_TTL_FRACTION = 2 / 3;
 async function requestLease(connection, ttl, budget) {
   try {
-    return await connection.write(RPCS.grant, { TTL: integerArgument(ttl, "ttl") }, budget);
+    return await connection.write(RPCS.grant, { TTL: parseIntegerArgument(ttl, "ttl") }, budget);
   } catch (error) {
     throw hasCode(error, "unknownOutcome") ? error.cause : error;
   }
@@ -1443,9 +1450,9 @@ class HeldLease {
   id;
   signal;
   #connection;
-  #endController;
-  #disposeController = new AbortController;
-  #lossController = new AbortController;
+  #abortedWhenNoLongerHeld;
+  #abortedWhenDisposed = new AbortController;
+  #abortedWhenLeaseIsLost = new AbortController;
   #lastRenewalError;
   #ttlMs;
   #lastRenewalSentAtMs;
@@ -1453,8 +1460,8 @@ class HeldLease {
   #pendingRevoke = null;
   constructor(connection, { ID, TTL }, sentMs) {
     this.#connection = connection;
-    this.#endController = linkedAbortController(connection.closed);
-    this.signal = this.#endController.signal;
+    this.#abortedWhenNoLongerHeld = linkedAbortController(connection.closed);
+    this.signal = this.#abortedWhenNoLongerHeld.signal;
     [this.id, this.#ttlMs, this.#lastRenewalSentAtMs] = [ID, Number(TTL) * 1000, sentMs];
     this.abortIfRenewalOverdue();
     this.#keepRenewing();
@@ -1463,7 +1470,7 @@ class HeldLease {
     for (;; ) {
       const sentMs = performance.now();
       const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
-      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * TTL_FRACTION_UNTIL_LOST / 2)
+      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * LEASE_LOST_AFTER_TTL_FRACTION / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
@@ -1471,10 +1478,10 @@ class HeldLease {
     return timeLeftMs({ deadline: this.#lastRenewalSentAtMs + this.#ttlMs });
   }
   get disposedSignal() {
-    return this.#disposeController.signal;
+    return this.#abortedWhenDisposed.signal;
   }
   get lostSignal() {
-    return this.#lossController.signal;
+    return this.#abortedWhenLeaseIsLost.signal;
   }
   toJSON() {
     return { id: String(this.id) };
@@ -1485,7 +1492,7 @@ class HeldLease {
   abortIfRenewalOverdue() {
     clearTimeout(this.#expiryTimer);
     const trustedMs = timeLeftMs({
-      deadline: this.#lastRenewalSentAtMs + TTL_FRACTION_UNTIL_LOST * this.#ttlMs
+      deadline: this.#lastRenewalSentAtMs + LEASE_LOST_AFTER_TTL_FRACTION * this.#ttlMs
     });
     if (trustedMs === 0)
       this.#markLost("could not be renewed in time");
@@ -1493,24 +1500,24 @@ class HeldLease {
       this.#expiryTimer = setTimeout(() => this.abortIfRenewalOverdue(), trustedMs).unref();
   }
   async revoke(options = {}) {
-    requireKnownOptions(options);
-    const budget = this.#connection.newBudget(options);
+    rejectUnknownOptions(options);
+    const budget = this.#connection.newTimeBudget(options);
     this.#abortWithReason("was revoked");
     await this.#connection.write(RPCS.revoke, { ID: this.id }, budget).catch((error) => {
       if (options.signal?.aborted === true || !hasCode(error, "leaseExpired"))
         throw error;
     });
-    this.#disposeController.abort();
+    this.#abortedWhenDisposed.abort();
   }
   async [Symbol.asyncDispose]() {
     this.#abortWithReason("was revoked");
     this.#pendingRevoke ??= this.#tryToRevoke();
     await this.#pendingRevoke;
     this.#pendingRevoke = null;
-    this.#disposeController.abort();
+    this.#abortedWhenDisposed.abort();
   }
   async #tryToRevoke() {
-    const budget = this.#connection.newBudget({ timeoutMs: Math.min(2000, this.#ttlMs) });
+    const budget = this.#connection.newTimeBudget({ timeoutMs: Math.min(2000, this.#ttlMs) });
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});
   }
   async #keepRenewing() {
@@ -1537,10 +1544,10 @@ class HeldLease {
       return;
     const cause = this.#lastRenewalError;
     this.#abortWithReason(cause === undefined ? why : `${why}: ${cause.message}`, cause);
-    this.#lossController.abort(this.signal.reason);
+    this.#abortedWhenLeaseIsLost.abort(this.signal.reason);
   }
   #abortWithReason(why, cause) {
-    this.#endController.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
+    this.#abortedWhenNoLongerHeld.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
   }
 }
 
@@ -1557,13 +1564,13 @@ class ClientResources {
   #connection;
   #closeController = new AbortController;
   #keptAliveLeases = new Set;
-  #leasesLeftToExpire = new Set;
-  #manuallyHeldLocksByLease = new WeakMap;
+  #leasesNoLongerRenewed = new Set;
+  #locksWithoutCallbackByLease = new WeakMap;
   #runningLockCallbacks = new Set;
   #lockCallbackContext = new import_node_async_hooks.AsyncLocalStorage;
-  #inFlightWrites = 0;
+  #inFlightWriteCount = 0;
   #refusesWrites = false;
-  #writesDrainedController = new AbortController;
+  #abortedWhenWritesHaveDrained = new AbortController;
   #closePromise = null;
   #closeDeadlineMs;
   constructor(connection) {
@@ -1572,7 +1579,7 @@ class ClientResources {
   get closingSignal() {
     return this.#closeController.signal;
   }
-  async runUntilClose(budget, call) {
+  async runAndAbortOnClose(budget, call) {
     const stop = linkedAbortController(budget.signal, this.closingSignal);
     try {
       return await call({ ...budget, signal: stop.signal });
@@ -1580,39 +1587,39 @@ class ClientResources {
       stop.abort();
     }
   }
-  trackWriteForClose(write) {
+  wrapWriteSoCloseWaitsForIt(write) {
     return async (...args) => {
       if (this.#refusesWrites)
         throw new KvError("closed", "the client is closed");
-      this.#inFlightWrites += 1;
+      this.#inFlightWriteCount += 1;
       try {
         return await write(...args);
       } finally {
-        this.#inFlightWrites -= 1;
-        if (this.#refusesWrites && this.#inFlightWrites === 0)
-          this.#writesDrainedController.abort();
+        this.#inFlightWriteCount -= 1;
+        if (this.#refusesWrites && this.#inFlightWriteCount === 0)
+          this.#abortedWhenWritesHaveDrained.abort();
       }
     };
   }
   async newLease(ttl, budget, connection = this.#connection) {
-    const lease = await this.runUntilClose(budget, (step) => HeldLease.grant(connection, ttl, step));
+    const lease = await this.runAndAbortOnClose(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingLockCallbacks())
       work.leases.add(lease);
-    for (const old of this.#leasesLeftToExpire)
+    for (const old of this.#leasesNoLongerRenewed)
       if (old.remainingMs === 0)
-        this.#leasesLeftToExpire.delete(old);
+        this.#leasesNoLongerRenewed.delete(old);
     this.#keptAliveLeases.add(lease);
     onAbort(lease.signal, () => {
       this.#keptAliveLeases.delete(lease);
-      this.#leasesLeftToExpire.add(lease);
+      this.#leasesNoLongerRenewed.add(lease);
     });
-    onAbort(lease.disposedSignal, () => this.#leasesLeftToExpire.delete(lease));
+    onAbort(lease.disposedSignal, () => this.#leasesNoLongerRenewed.delete(lease));
     this.closingSignal.throwIfAborted();
     return lease;
   }
-  trackManuallyHeldLock(lock) {
+  trackLockWithoutCallback(lock) {
     this.closingSignal.throwIfAborted();
-    this.#manuallyHeldLocksByLease.set(lock.lease, lock);
+    this.#locksWithoutCallbackByLease.set(lock.lease, lock);
     onAbort(lock.signal, () => {
       if (this.closingSignal.aborted)
         return;
@@ -1626,7 +1633,7 @@ class ClientResources {
     this.closingSignal.throwIfAborted();
     const work = {
       leases: new WeakSet([lock.lease]),
-      unblockCloseController: new AbortController
+      abortedWhenCloseMayProceed: new AbortController
     };
     this.#runningLockCallbacks.add(work);
     try {
@@ -1638,39 +1645,39 @@ class ClientResources {
       this.#runningLockCallbacks.delete(work);
       if (this.#runningLockCallbacks.size === 0)
         this.#lockCallbackContext.disable();
-      work.unblockCloseController.abort();
+      work.abortedWhenCloseMayProceed.abort();
       await lock.release();
     }
   }
   close(deadline) {
     this.#closeDeadlineMs ??= deadline;
     if (this.#closeDeadlineMs === Infinity)
-      for (const { unblockCloseController } of this.#enclosingLockCallbacks())
-        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: unblockCloseController.signal }).then(() => unblockCloseController.abort());
+      for (const { abortedWhenCloseMayProceed } of this.#enclosingLockCallbacks())
+        sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: abortedWhenCloseMayProceed.signal }).then(() => abortedWhenCloseMayProceed.abort());
     this.#closePromise ??= this.#releaseAll(deadline);
     this.#closeController.abort(new KvError("closed", "the client is closed"));
     return this.#closePromise;
   }
   async #releaseAll(deadline) {
-    const works = Array.from(this.#runningLockCallbacks, ({ unblockCloseController }) => unblockCloseController.signal);
-    const locks = this.#unexpiredLeases().flatMap((lease) => this.#manuallyHeldLocksByLease.get(lease)?.releasedSignal ?? []);
+    const works = Array.from(this.#runningLockCallbacks, ({ abortedWhenCloseMayProceed }) => abortedWhenCloseMayProceed.signal);
+    const locks = this.#unexpiredLeases().flatMap((lease) => this.#locksWithoutCallbackByLease.get(lease)?.releasedSignal ?? []);
     await Promise.all([
       waitForAllAborted(works, deadline),
       waitForAllAborted(locks, Math.min(deadline, performance.now() + LOCK_RELEASE_TIMEOUT_MS))
     ]);
     this.#refusesWrites = true;
-    if (this.#inFlightWrites > 0)
-      await waitForAllAborted([this.#writesDrainedController.signal], deadline);
+    if (this.#inFlightWriteCount > 0)
+      await waitForAllAborted([this.#abortedWhenWritesHaveDrained.signal], deadline);
     await this.#connection.drainWrites({ deadline });
     const running = [...this.#runningLockCallbacks];
-    for (const { unblockCloseController } of running)
-      unblockCloseController.abort();
+    for (const { abortedWhenCloseMayProceed } of running)
+      abortedWhenCloseMayProceed.abort();
     const unused = this.#unexpiredLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
   }
   #unexpiredLeases() {
-    return [...this.#keptAliveLeases, ...this.#leasesLeftToExpire].filter((lease) => lease.remainingMs > 0);
+    return [...this.#keptAliveLeases, ...this.#leasesNoLongerRenewed].filter((lease) => lease.remainingMs > 0);
   }
   #enclosingLockCallbacks() {
     return (this.#lockCallbackContext.getStore() ?? []).filter((work) => this.#runningLockCallbacks.has(work));
@@ -1678,7 +1685,7 @@ class ClientResources {
 }
 async function waitForAllAborted(signals, deadline) {
   const aborts = signals.map((signal) => new Promise((resolve) => onAbort(signal, resolve)));
-  await withinBudget(Promise.all(aborts), { deadline });
+  await raceAgainstDeadline(Promise.all(aborts), { deadline });
 }
 
 // src/sdk/transaction.ts
@@ -1689,7 +1696,7 @@ var NUMERIC_COMPARE_TARGETS = [
   ["modRevision", "MOD", "mod_revision"]
 ];
 async function transactionRequest(transaction, codec) {
-  requireKnownFields(transaction, "compare", "success", "failure");
+  rejectUnknownFields(transaction, "compare", "success", "failure");
   const requestsOf = (all = []) => Promise.all(all.map((each) => operationToRequestOp(each, codec)));
   const comparisons = Promise.all((transaction.compare ?? []).map((each) => conditionToCompares(each, codec)));
   const [compare, success, failure] = await Promise.all([
@@ -1703,10 +1710,10 @@ async function sendGuardedTxn(connection, request, guard, budget) {
   const send = (sent) => connection[isReadOnlyTxnRequest(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined)
     return send(request);
-  if (typeof guard?.key !== "string" || integerArgument(guard.fencingToken, "fencingToken") === 0)
+  if (typeof guard?.key !== "string" || parseIntegerArgument(guard.fencingToken, "fencingToken") === 0)
     throw invalidArgument("guard must be that of a lock");
   const isHeld = {
-    key: keyArgument(guard.key),
+    key: parseKeyArgument(guard.key),
     target: "CREATE",
     create_revision: guard.fencingToken
   };
@@ -1720,13 +1727,13 @@ function isReadOnlyTxnRequest({ success = [], failure = [] }) {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
 async function conditionToCompares(condition, codec) {
-  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
-  const [key, result] = [keyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
+  rejectUnknownFields(condition, "key", "is", "value", ...NUMERIC_COMPARE_TARGETS.map(([name]) => name));
+  const [key, result] = [parseKeyArgument(condition.key), COMPARE_RESULT_BY_OPERATOR[condition.is ?? "="]];
   if (result === undefined)
     throw invalidArgument(`is must be one of ${Object.keys(COMPARE_RESULT_BY_OPERATOR).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
-  const all = NUMERIC_COMPARE_TARGETS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: integerArgument(condition[name], name, 0) }] : []);
+  const all = NUMERIC_COMPARE_TARGETS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: parseIntegerArgument(condition[name], name, 0) }] : []);
   if ("value" in condition)
     all.push({ key, result, target: "VALUE", value: await codec.encode(condition.value) });
   if (all.length === 0)
@@ -1735,23 +1742,23 @@ async function conditionToCompares(condition, codec) {
 }
 async function operationToRequestOp(operation, codec) {
   if ("put" in operation) {
-    requireKnownFields(operation, "put", "value", "lease");
+    rejectUnknownFields(operation, "put", "value", "lease");
     return {
       request_put: {
-        key: keyArgument(operation.put),
+        key: parseKeyArgument(operation.put),
         lease: leaseIdOf(operation.lease),
         value: await codec.encode(operation.value)
       }
     };
   }
   if (Object.keys(operation).length === 1 && "get" in operation)
-    return { request_range: { key: keyArgument(operation.get) } };
+    return { request_range: { key: parseKeyArgument(operation.get) } };
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
   if (typeof keys === "object" && !(keys instanceof Uint8Array))
-    requireKnownFields(keys, "key", "prefix");
-  return { request_delete_range: rangeArgument(keys) };
+    rejectUnknownFields(keys, "key", "prefix");
+  return { request_delete_range: parseRangeArgument(keys) };
 }
 
 // src/base/backoff.ts
@@ -1908,7 +1915,7 @@ function reasonOf({ reason, message }) {
 }
 
 // src/client-core/classify.ts
-var CLASS_BY_ERROR_NAME = new Map([
+var CLASSIFICATION_BY_ERROR_NAME = new Map([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
   ["compacted", ["compacted", "noneEver", null]],
@@ -1921,14 +1928,14 @@ var CLASS_BY_ERROR_NAME = new Map([
   ["oldToken", ["unauthenticated", "none", "login"]],
   ["denied", ["permissionDenied", "none", null]]
 ]);
-var CLASS_BY_REASON = new Map([
+var CLASSIFICATION_BY_ERROR_REASON = new Map([
   ["damaged", ["unavailable", "unknown", "otherMember"]],
   ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
   ["noUser", ["unauthenticated", "none", "login"]],
   ["invalidToken", ["unauthenticated", "none", "login"]],
   ["overloaded", ["overloaded", "none", "waiting"]]
 ]);
-var CODE_BY_REFUSAL_STATUS = {
+var REFUSAL_CODE_BY_GRPC_STATUS = {
   [STATUS.invalidArgument]: "invalidArgument",
   [STATUS.outOfRange]: "invalidArgument",
   [STATUS.notFound]: "failedPrecondition",
@@ -1938,13 +1945,13 @@ var CODE_BY_REFUSAL_STATUS = {
   [STATUS.unimplemented]: "unsupported"
 };
 function classify(errorStatus, isRaftKv = false) {
-  const [code, effect, remedy] = CLASS_BY_ERROR_NAME.get(errorStatus.name) ?? CLASS_BY_REASON.get(errorStatus.reason) ?? classifyByStatusCode(errorStatus, isRaftKv);
-  return { code, effect, remedy };
+  const [code, effect, remedy] = CLASSIFICATION_BY_ERROR_NAME.get(errorStatus.name) ?? CLASSIFICATION_BY_ERROR_REASON.get(errorStatus.reason) ?? classifyByStatusCode(errorStatus, isRaftKv);
+  return { code, writeEffect: effect, remedy };
 }
 function classifyByStatusCode({ status, reason }, isRaftKv) {
   if (reason === "notProposed" && isRaftKv)
     return ["unavailable", "none", "otherMember"];
-  const refusal = CODE_BY_REFUSAL_STATUS[status];
+  const refusal = REFUSAL_CODE_BY_GRPC_STATUS[status];
   if (refusal !== undefined)
     return [refusal, reason === "verdict" ? "noneEver" : "none", null];
   if (status === STATUS.dataLoss)
@@ -1987,33 +1994,33 @@ function isPermissionDenied(error) {
 // src/client-core/failure.ts
 function toAttemptFailure(cause, { address, isRaftKv }) {
   const ending = errorStatusOf(cause);
-  const { code, effect, remedy } = classify(ending, isRaftKv);
+  const { code, writeEffect, remedy } = classify(ending, isRaftKv);
   return {
     error: new KvError(code, `${address}: ${userFacingErrorText(cause.details, ending.reason)}`, { cause }),
-    effect,
+    writeEffect,
     remedy
   };
 }
-function otherClusterFailure(address) {
+function clusterIdMismatchFailure(address) {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
-  return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
+  return { error: new KvError("clusterChanged", why), writeEffect: "unknownEver", remedy: "otherMember" };
 }
 
 // src/sdk/reading/progress.ts
-var hasReliableProgressByEndpoint = new WeakMap;
-function sendsProgressAfterEvents(version) {
+var progressReliabilityByEndpoint = new WeakMap;
+function etcdSendsProgressAfterEvents(version) {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || major === 3 && (minor > 5 || minor === 5 && patch >= 13);
 }
 async function hasReliableProgressNotify(connection, endpoint, options) {
   if (endpoint.isRaftKv)
     return true;
-  if (!hasReliableProgressByEndpoint.has(endpoint)) {
-    const verdict = await connection.read(RPCS.status, {}, connection.newBudget(options)).then(({ version }) => sendsProgressAfterEvents(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
-    if (verdict !== undefined && connection.endpoint === endpoint)
-      hasReliableProgressByEndpoint.set(endpoint, verdict);
+  if (!progressReliabilityByEndpoint.has(endpoint)) {
+    const verdict = await connection.read(RPCS.status, {}, connection.newTimeBudget(options)).then(({ version }) => etcdSendsProgressAfterEvents(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
+    if (verdict !== undefined && connection.currentEndpoint === endpoint)
+      progressReliabilityByEndpoint.set(endpoint, verdict);
   }
-  return hasReliableProgressByEndpoint.get(endpoint) === true;
+  return progressReliabilityByEndpoint.get(endpoint) === true;
 }
 
 // src/sdk/watch.ts
@@ -2027,21 +2034,21 @@ class ResumingWatch {
   #connection;
   #range;
   #options;
-  #initialRevisionRead;
+  #untilInitialRevisionIsRead;
   #nextRevision;
   #highestSeenRevision;
   #clusterId;
-  #undeliveredRevisions = [];
+  #undeliveredEventsPerRevision = [];
   #queuedBytes = 0;
   #stream = null;
   constructor(connection, range, options) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#highestSeenRevision = options.after ?? 0;
-    this.#nextRevision = options.after === undefined ? integerArgument(options.fromRevision, "fromRevision") : options.after + 1;
-    this.#initialRevisionRead = this.#readStoreRevision(options.startsLocally);
+    this.#nextRevision = options.after === undefined ? parseIntegerArgument(options.fromRevision, "fromRevision") : options.after + 1;
+    this.#untilInitialRevisionIsRead = this.#readStoreRevision(options.startsLocally);
     if (this.#nextRevision === 0)
-      connection.pendingWatchStarts.add(this.#initialRevisionRead);
-    this.#initialRevisionRead.catch(() => {}).then(() => connection.pendingWatchStarts.delete(this.#initialRevisionRead));
+      connection.pendingWatchStarts.add(this.#untilInitialRevisionIsRead);
+    this.#untilInitialRevisionIsRead.catch(() => {}).then(() => connection.pendingWatchStarts.delete(this.#untilInitialRevisionIsRead));
   }
   get isStopped() {
     return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
@@ -2062,14 +2069,14 @@ class ResumingWatch {
           yield kv;
   }
   async* eventsByRevision() {
-    const stop = linkedAbortController(this.#connection.newBudget(this.#options).signal, this.#connection.closed);
+    const stop = linkedAbortController(this.#connection.newTimeBudget(this.#options).signal, this.#connection.closed);
     const { signal } = stop;
     try {
-      await this.#initialRevisionRead;
+      await this.#untilInitialRevisionIsRead;
       for (let failures = 0;!signal.aborted; ) {
-        const [before, { endpoint }] = [this.#nextRevision, this.#connection];
-        if (endpoint !== null)
-          yield* this.#readOneStream(endpoint, signal);
+        const [before, { currentEndpoint }] = [this.#nextRevision, this.#connection];
+        if (currentEndpoint !== null)
+          yield* this.#readOneStream(currentEndpoint, signal);
         failures = this.#nextRevision > before ? 0 : failures + 1;
         await sleep(backoffMs(RETRY_BACKOFF, failures), { signal });
         while (!await this.#readStoreRevision().then(() => true, falseIfTransient)) {
@@ -2086,7 +2093,7 @@ class ResumingWatch {
   }
   async #readStoreRevision(serializable = false) {
     const request = { key: this.#range.key, count_only: true, serializable };
-    const response = await this.#connection.read(RPCS.range, request, this.#connection.newBudget(this.#options));
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.newTimeBudget(this.#options));
     this.#clusterId = response.header?.cluster_id;
     if (responseRevision(response) < this.#highestSeenRevision)
       throw clusterChanged();
@@ -2143,11 +2150,11 @@ class ResumingWatch {
     });
     const forget = onAbort(signal, finish);
     try {
-      while (state.end === undefined || this.#undeliveredRevisions.length > 0) {
-        if (this.#undeliveredRevisions.length === 0)
+      while (state.end === undefined || this.#undeliveredEventsPerRevision.length > 0) {
+        if (this.#undeliveredEventsPerRevision.length === 0)
           await new Promise((resolve) => state.wake = resolve);
         this.#queuedBytes = 0;
-        for (const whole of this.#undeliveredRevisions.splice(0))
+        for (const whole of this.#undeliveredEventsPerRevision.splice(0))
           if (!signal.aborted)
             yield whole;
       }
@@ -2183,9 +2190,9 @@ class ResumingWatch {
     if (revision < this.#nextRevision)
       return;
     this.#nextRevision = revision + 1;
-    if (this.#undeliveredRevisions.at(-1)?.events.length === 0)
-      this.#undeliveredRevisions.pop();
-    this.#undeliveredRevisions.push({ revision, events });
+    if (this.#undeliveredEventsPerRevision.at(-1)?.events.length === 0)
+      this.#undeliveredEventsPerRevision.pop();
+    this.#undeliveredEventsPerRevision.push({ revision, events });
   }
 }
 function estimatedMemoryBytes(kv) {
@@ -2214,21 +2221,21 @@ function clusterChanged() {
 // src/sdk/locks.ts
 var RETRY_DELAY_MS = 100;
 function acquireQueuedLock(contender, budget) {
-  return acquireWithStrategy(joinQueueAndWait, contender, budget);
+  return acquireByJoiningQueue(joinQueueAndWait, contender, budget);
 }
 async function acquireIfFree(contender, budget) {
   const { kvs } = await contender.connection.read(RPCS.range, { ...lockQueueRange(contender.name), limit: 1, keys_only: true }, budget);
   if (kvs.length > 0)
     return;
   try {
-    return await acquireWithStrategy(joinQueueIfEmpty, contender, budget);
+    return await acquireByJoiningQueue(joinQueueIfEmpty, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict"))
       return;
     throw error;
   }
 }
-async function acquireWithStrategy(takeTurn, contender, budget) {
+async function acquireByJoiningQueue(takeTurn, contender, budget) {
   const { connection, name } = contender;
   const queue = lockQueueRange(name);
   for (let isFirst = true;; isFirst = false) {
@@ -2268,9 +2275,15 @@ async function joinQueueIfEmpty({ connection, name, value }, queue, lease, budge
   const request = {
     compare: [isEmpty],
     success: [
-      { request_put: { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id } }
+      {
+        request_put: {
+          key: parseKeyArgument(key),
+          value: parseBytesArgument(value, "a value"),
+          lease: lease.id
+        }
+      }
     ],
-    failure: [{ request_range: { key: keyArgument(key) } }]
+    failure: [{ request_range: { key: parseKeyArgument(key) } }]
   };
   const response = await connection.read(RPCS.txn, request, singleCallBudget(connection, budget));
   const created = response.succeeded ? responseRevision(response) : response.responses[0]?.response_range?.kvs[0]?.create_revision;
@@ -2280,7 +2293,7 @@ async function joinQueueIfEmpty({ connection, name, value }, queue, lease, budge
 }
 async function joinQueueAndWait({ connection, name, value }, queue, lease, budget) {
   const key = contenderKey(name, lease);
-  const put = { key: keyArgument(key), value: bytesArgument(value, "a value"), lease: lease.id };
+  const put = { key: parseKeyArgument(key), value: parseBytesArgument(value, "a value"), lease: lease.id };
   const guard = {
     key,
     fencingToken: responseRevision(await connection.write(RPCS.put, put, singleCallBudget(connection, budget)))
@@ -2297,7 +2310,7 @@ async function joinQueueAndWait({ connection, name, value }, queue, lease, budge
     const ahead = response.responses[0]?.response_range?.kvs[0];
     if (ahead === undefined)
       return [guard, responseRevision(response)];
-    await withinBudget(waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal), budget);
+    await raceAgainstDeadline(waitForNextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal), budget);
     if (timeLeftMs(budget) < 2)
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
@@ -2312,8 +2325,8 @@ function newHeldLock(connection, lease, guard, revision) {
   });
   const watchKey = async () => {
     for (let checked = revision;!signal.aborted; ) {
-      await waitForNextChange(connection, { key: keyArgument(guard.key) }, checked, signal);
-      const response = await sendGuardedTxn(connection, {}, guard, connection.newBudget({ signal })).catch(falseIfTransient);
+      await waitForNextChange(connection, { key: parseKeyArgument(guard.key) }, checked, signal);
+      const response = await sendGuardedTxn(connection, {}, guard, connection.newTimeBudget({ signal })).catch(falseIfTransient);
       if (response !== false)
         checked = responseRevision(response);
     }
@@ -2339,9 +2352,9 @@ function newHeldLock(connection, lease, guard, revision) {
 }
 async function readLockQueueHead(connection, name, options) {
   requireLockName(name);
-  requireKnownOptions(options);
+  rejectUnknownOptions(options);
   const request = { ...lockQueueRange(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
-  const response = await connection.read(RPCS.range, request, connection.newBudget(options));
+  const response = await connection.read(RPCS.range, request, connection.newTimeBudget(options));
   return [response.kvs[0], responseRevision(response)];
 }
 function electionLeaderOf(first) {
@@ -2382,28 +2395,28 @@ function contenderKey(name, lease) {
   return `${name}/${lease.id.toString(16)}`;
 }
 function lockQueueRange(name) {
-  return rangeArgument({ prefix: `${name}/` });
+  return parseRangeArgument({ prefix: `${name}/` });
 }
 function singleCallBudget(connection, { deadline, signal }) {
-  return { deadline: Math.min(deadline, connection.newBudget().deadline), signal };
+  return { deadline: Math.min(deadline, connection.newTimeBudget().deadline), signal };
 }
 
 // src/sdk/registration.ts
 var RETRY_BACKOFF2 = { firstMs: 50, maxMs: 2000 };
 
-class HeldRegistration {
+class KeptAliveRegistration {
   #params;
-  #endController;
+  #abortedOnCloseOrFailure;
   #ownLeasesById = new Map;
   #currentLease;
   #lastSeenKeyLeaseId;
   #connection;
-  #overwritesForeignKey = false;
+  #overwritesKeyOfOtherProcess = false;
   #lastWarning;
   constructor(registrant, lease) {
     this.#params = registrant;
     this.#connection = registrant.connection;
-    this.#endController = linkedAbortController(registrant.connection.closed);
+    this.#abortedOnCloseOrFailure = linkedAbortController(registrant.connection.closed);
     this.#currentLease = lease;
     this.#lastSeenKeyLeaseId = lease.id;
     this.#ownLeasesById.set(lease.id, lease);
@@ -2423,7 +2436,7 @@ class HeldRegistration {
       ];
       try {
         await connection.write(RPCS.txn, { success }, budget);
-        return new HeldRegistration(registrant, lease);
+        return new KeptAliveRegistration(registrant, lease);
       } catch (error) {
         await lease[Symbol.asyncDispose]();
         if (!hasCode(error, "leaseExpired"))
@@ -2436,7 +2449,7 @@ class HeldRegistration {
     return this.#lastSeenKeyLeaseId === this.#currentLease.id && !this.#currentLease.signal.aborted && !this.signal.aborted;
   }
   get signal() {
-    return this.#endController.signal;
+    return this.#abortedOnCloseOrFailure.signal;
   }
   get error() {
     return hasCode(this.signal.reason, "closed") ? undefined : this.signal.reason;
@@ -2446,7 +2459,7 @@ class HeldRegistration {
     return this.close();
   }
   async #end(reason) {
-    this.#endController.abort(reason);
+    this.#abortedOnCloseOrFailure.abort(reason);
     await Promise.all(Array.from(this.#ownLeasesById.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
   async #keepRegistered() {
@@ -2458,7 +2471,7 @@ class HeldRegistration {
       const forget = onAbort(clusterReplacedSignal, () => this.#currentLease.stopRenewing());
       try {
         if (this.#currentLease.signal.aborted) {
-          const budget = this.#connection.newBudget({ signal: attempt.signal });
+          const budget = this.#connection.newTimeBudget({ signal: attempt.signal });
           this.#currentLease = await this.#params.newLease(budget, this.#connection);
         }
         this.#ownLeasesById.set(this.#currentLease.id, this.#currentLease);
@@ -2484,8 +2497,8 @@ class HeldRegistration {
   #switchToLatestCluster() {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#currentLease.stopRenewing();
-    this.#connection = this.#connection.latestConnection;
-    this.#overwritesForeignKey ||= this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
+    this.#connection = this.#connection.latestClusterConnection;
+    this.#overwritesKeyOfOtherProcess ||= this.#lastSeenKeyLeaseId === undefined || this.#ownLeasesById.has(this.#lastSeenKeyLeaseId);
   }
   #warn(what) {
     if (what === this.#lastWarning || this.signal.aborted)
@@ -2496,19 +2509,19 @@ class HeldRegistration {
   async #putKeyOrAwaitChange(lease) {
     const connection = this.#connection;
     const { key, value } = this.#params;
-    const budget = connection.newBudget({ signal: lease.signal });
+    const budget = connection.newTimeBudget({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
     this.#lastSeenKeyLeaseId = stored?.lease;
     for (const id of this.#ownLeasesById.keys())
       if (id !== lease.id && id !== this.#lastSeenKeyLeaseId)
         this.#ownLeasesById.delete(id);
-    if (stored === undefined || stored.lease !== lease.id && (this.#overwritesForeignKey || this.#ownLeasesById.has(stored.lease))) {
+    if (stored === undefined || stored.lease !== lease.id && (this.#overwritesKeyOfOtherProcess || this.#ownLeasesById.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
-      this.#overwritesForeignKey = false;
+      this.#overwritesKeyOfOtherProcess = false;
       this.#lastWarning = undefined;
       await waitForNextChange(connection, { key }, responseRevision(response), lease.signal);
     }
@@ -2519,7 +2532,7 @@ class HeldRegistration {
 var import_node_buffer = require("node:buffer");
 var strictUtf8Decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES_CODEC = {
-  encode: (value) => bytesArgument(value, "a value"),
+  encode: (value) => parseBytesArgument(value, "a value"),
   decode: (bytes) => new Uint8Array(bytes)
 };
 var TEXT_CODEC = {
@@ -2618,10 +2631,10 @@ function entryToJson() {
 
 // src/sdk/reading/changes.ts
 function watch(connection, options, codec, closing) {
-  requireKnownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
-  requireType(options.previous, "boolean", "previous");
-  requireType(options.onInvalid, "function", "onInvalid");
-  const range = rangeArgument(options);
+  rejectUnknownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
+  requireTypeIfDefined(options.previous, "boolean", "previous");
+  requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
+  const range = parseRangeArgument(options);
   return abortableGenerator(options.signal, (signal) => decodeWatchEvents(new ResumingWatch(connection, range, { ...options, signal }), options, codec), closing);
 }
 async function* decodeWatchEvents(source, options, codec) {
@@ -2658,26 +2671,26 @@ async function decodeWithPreviousValue({ kv, prev_kv: old }, codec) {
   return Object.assign(await decodeKeyChange(kv, codec), { previous });
 }
 function history(connection, options, codec) {
-  requireKnownOptions(options, "key", "prefix", "fromRevision", "onInvalid");
-  requireType(options.onInvalid, "function", "onInvalid");
+  rejectUnknownOptions(options, "key", "prefix", "fromRevision", "onInvalid");
+  requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
   return abortableGenerator(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
 }
 async function* pastChanges(connection, options, codec) {
-  const { key: start, range_end: rangeEnd } = rangeArgument(options);
+  const { key: start, range_end: rangeEnd } = parseRangeArgument(options);
   const request = {
     key: start,
     rangeEnd,
-    firstRevision: integerArgument(options.fromRevision, "fromRevision"),
+    firstRevision: parseIntegerArgument(options.fromRevision, "fromRevision"),
     withValues: true
   };
   let cursor = "";
   do {
-    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.newBudget(options));
-    await connection.read(RPCS.members, {}, connection.newBudget(options));
+    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.newTimeBudget(options));
+    await connection.read(RPCS.members, {}, connection.newTimeBudget(options));
     if (page.partial)
       throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {
-      const { value, revision, createRevision, version, lease } = defined(current, "a change has a version");
+      const { value, revision, createRevision, version, lease } = requireDefined(current, "a change has a version");
       const kv = {
         key,
         value,
@@ -2705,14 +2718,14 @@ var MAX_PAGE_KEYS = 2048;
 var MAX_PAGE_GROWTH_FACTOR = 4;
 var MAX_PAGE_BYTES = 2 * 1024 * 1024;
 var MIN_PAGE_BYTES = 64 * 1024;
-var TIMEOUT_FRACTION_PER_PAGE = 1 / 4;
+var FRACTION_OF_TIME_LEFT_PER_PAGE = 1 / 4;
 async function readPage(connection, request, options) {
-  const { endpoint } = connection;
-  const budget = connection.newBudget(options);
-  const wantedMs = timeLeftMs(budget) * TIMEOUT_FRACTION_PER_PAGE;
+  const { currentEndpoint } = connection;
+  const budget = connection.newTimeBudget(options);
+  const wantedMs = timeLeftMs(budget) * FRACTION_OF_TIME_LEFT_PER_PAGE;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error) => {
-    const isConnected = endpoint !== null && endpoint === connection.endpoint;
+    const isConnected = currentEndpoint !== null && currentEndpoint === connection.currentEndpoint;
     if (hasCode(error, "unavailable") && isConnected && request.limit > 1)
       return null;
     throw error;
@@ -2723,7 +2736,7 @@ async function readPage(connection, request, options) {
   const revision = request.revision || responseRevision(response);
   if (!more)
     return { kvs, revision, nextPageRequest: null };
-  const { key } = defined(kvs.at(-1), "a page has keys");
+  const { key } = requireDefined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
   const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
   return { kvs, revision, nextPageRequest: { ...request, ...rest, revision, limit } };
@@ -2738,32 +2751,32 @@ function nextPageKeyLimit(kvs, timeFactor) {
 var LIST_OPTION_NAMES = ["prefix", "revision", "limit", "start", "reverse"];
 var UNBOUNDED_RANGE_END = Buffer.from([0]);
 function listEntries(connection, options, codec) {
-  requireKnownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
-  requireType(options.onInvalid, "function", "onInvalid");
+  rejectUnknownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
+  requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
   return paginatedListing(connection, firstPageRequest(options), options, (kv) => skipIfInvalidValue(decodeKeyValue(kv, codec), options));
 }
 function listKeyNames(connection, options) {
-  requireKnownOptions(options, ...LIST_OPTION_NAMES);
+  rejectUnknownOptions(options, ...LIST_OPTION_NAMES);
   return paginatedListing(connection, { ...firstPageRequest(options), keys_only: true }, options, async ({ key }) => keyToString(key));
 }
 async function count(connection, options) {
-  requireKnownOptions(options, "prefix", "revision");
+  rejectUnknownOptions(options, "prefix", "revision");
   const request = {
-    ...rangeArgument(options),
-    revision: integerArgument(options.revision, "revision"),
+    ...parseRangeArgument(options),
+    revision: parseIntegerArgument(options.revision, "revision"),
     count_only: true
   };
-  return Number((await connection.read(RPCS.range, request, connection.newBudget(options))).count);
+  return Number((await connection.read(RPCS.range, request, connection.newTimeBudget(options))).count);
 }
 function firstPageRequest(options) {
   const { start, reverse = false } = options;
-  requireType(reverse, "boolean", "reverse");
-  const all = rangeArgument(options);
-  const range = start === undefined ? all : rangeStartingAt(all, bytesArgument(start, "start"), reverse);
+  requireTypeIfDefined(reverse, "boolean", "reverse");
+  const all = parseRangeArgument(options);
+  const range = start === undefined ? all : rangeStartingAt(all, parseBytesArgument(start, "start"), reverse);
   return {
     ...range ?? { key: all.key, count_only: true },
-    limit: Math.min(FIRST_PAGE_KEY_LIMIT, integerArgument(options.limit, "limit") || Infinity),
-    revision: integerArgument(options.revision, "revision"),
+    limit: Math.min(FIRST_PAGE_KEY_LIMIT, parseIntegerArgument(options.limit, "limit") || Infinity),
+    revision: parseIntegerArgument(options.revision, "revision"),
     sort_order: reverse ? "DESCEND" : undefined
   };
 }
@@ -2780,14 +2793,14 @@ function paginatedListing(connection, request, options, itemOf) {
   let first;
   let reading;
   async function firstPage(given) {
-    const { signal } = connection.newBudget({ signal: given });
+    const { signal } = connection.newTimeBudget({ signal: given });
     for (;; ) {
       if (first !== undefined)
         return first;
       if (signal?.aborted === true)
         throw abortError(signal);
       reading ??= readPage(connection, request, { timeoutMs, signal }).then((page) => first = page).finally(() => reading = undefined);
-      await withinBudget(reading, { deadline: Infinity, signal }).catch((error) => {
+      await raceAgainstDeadline(reading, { deadline: Infinity, signal }).catch((error) => {
         if (!hasCode(error, "aborted"))
           throw error;
       });
@@ -2821,7 +2834,7 @@ var STAGED_DELETION = /* @__PURE__ */ Symbol("absent");
 
 class MirrorEntries {
   entries = new Map;
-  decodeErrorsByKey = new Map;
+  decodingErrorsByKey = new Map;
   totalKeyCount = 0;
   #stagedChanges = new Map;
   #codec;
@@ -2837,10 +2850,10 @@ class MirrorEntries {
       try {
         if (kv.version > 0n)
           value = await this.#codec.decode(kv.value);
-        this.decodeErrorsByKey.delete(key);
+        this.decodingErrorsByKey.delete(key);
       } catch (cause) {
         const error = invalidValue(kv, cause);
-        this.decodeErrorsByKey.set(key, error);
+        this.decodingErrorsByKey.set(key, error);
         this.#onInvalid(error);
       }
       if (value === STAGED_DELETION && !this.entries.has(key))
@@ -2857,7 +2870,7 @@ class MirrorEntries {
       else
         this.entries.set(key, value);
     this.#stagedChanges.clear();
-    this.totalKeyCount = this.entries.size + this.decodeErrorsByKey.size;
+    this.totalKeyCount = this.entries.size + this.decodingErrorsByKey.size;
     return hasChanges;
   }
 }
@@ -2866,11 +2879,11 @@ class MirrorEntries {
 var FRESHNESS_POLL_MS = 1000;
 var MAX_STALENESS_MS = 5000;
 var RETRY_BACKOFF3 = { firstMs: 10, maxMs: 1000 };
-var RESTART_DELAY_MS = 100;
+var DELAY_BEFORE_RESYNC_MS = 100;
 var PROGRESS_REQUEST_BACKOFF = { firstMs: 4, maxMs: 250 };
 var MAX_INITIAL_LIST_ATTEMPTS = 10;
-var PAUSE_TO_SCAN_TIME_RATIO = 10;
-var NEVER = { monotonicMs: -Infinity, wallMs: -Infinity };
+var PAUSE_MS_PER_MS_OF_SCAN = 10;
+var INFINITELY_LONG_AGO = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 class LiveMirror {
   #connection;
@@ -2879,30 +2892,30 @@ class LiveMirror {
   #codec;
   #onInvalid;
   #stopController;
-  #clusterSessionController;
-  #timeoutMs;
+  #currentSyncController;
+  #callTimeoutMs;
   #listeners = new Set;
   #revisionWaiters = new Set;
-  #replica;
+  #cache;
   #revision = 0;
   #revisionInCurrentCluster = 0;
   #error;
   #watch = null;
-  #lastKnownFreshAt = NEVER;
+  #lastKnownFreshAt = INFINITELY_LONG_AGO;
   #stalenessTimer;
   #lastNotifiedStatus = { isInTouch: false, error: undefined };
-  #isRequestingProgress = false;
-  #nextKeyScanAtMs = 0;
+  #isRequestingWatchProgress = false;
+  #nextScanForChangesAtMs = 0;
   constructor(connection, options, codec) {
     this.#connection = connection;
-    this.#range = rangeArgument(options);
+    this.#range = parseRangeArgument(options);
     this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
-    this.#replica = this.#newReplica();
+    this.#cache = this.#newCache();
     this.#stopController = linkedAbortController(connection.closed);
-    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
-    this.#timeoutMs = options.timeoutMs;
+    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
+    this.#callTimeoutMs = options.timeoutMs;
     onAbort(this.#stopController.signal, () => {
       clearTimeout(this.#stalenessTimer);
       this.#notifyListeners();
@@ -2910,9 +2923,9 @@ class LiveMirror {
     });
   }
   static async open(connection, options, codec) {
-    requireKnownOptions(options, "prefix", "onInvalid");
-    requireType(options.onInvalid, "function", "onInvalid");
-    const { signal } = connection.newBudget(options);
+    rejectUnknownOptions(options, "prefix", "onInvalid");
+    requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
+    const { signal } = connection.newTimeBudget(options);
     const mirror = new LiveMirror(connection, options, codec);
     const stop = mirror.#stopController;
     const forget = onAbort(signal, () => {
@@ -2935,25 +2948,25 @@ class LiveMirror {
     return this.#error;
   }
   get isInTouch() {
-    return !this.#clusterSessionController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
+    return !this.#currentSyncController.signal.aborted && this.#error === undefined && ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS;
   }
   get size() {
-    return this.#replica.entries.size;
+    return this.#cache.entries.size;
   }
   get(key) {
-    return this.#replica.entries.get(key);
+    return this.#cache.entries.get(key);
   }
   has(key) {
-    return this.#replica.entries.has(key);
+    return this.#cache.entries.has(key);
   }
   keys() {
-    return this.#replica.entries.keys();
+    return this.#cache.entries.keys();
   }
   values() {
-    return this.#replica.entries.values();
+    return this.#cache.entries.values();
   }
   entries() {
-    return this.#replica.entries.entries();
+    return this.#cache.entries.entries();
   }
   [Symbol.iterator]() {
     return this.entries();
@@ -2966,7 +2979,7 @@ class LiveMirror {
     return Object.fromEntries(this);
   }
   [Symbol.for("nodejs.util.inspect.custom")]() {
-    return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#replica.entries };
+    return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#cache.entries };
   }
   onChange(listener) {
     if (typeof listener !== "function")
@@ -2976,23 +2989,23 @@ class LiveMirror {
     return () => void this.#listeners.delete(own);
   }
   async reach(revision, options = {}) {
-    requireKnownOptions(options);
-    if (integerArgument(revision, "revision") === 0)
+    rejectUnknownOptions(options);
+    if (parseIntegerArgument(revision, "revision") === 0)
       throw invalidArgument("reach needs a revision");
-    const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
-    await this.#catchUpTo(revision, this.#connection.newBudget({ ...options, timeoutMs }));
+    const timeoutMs = options.timeoutMs ?? this.#callTimeoutMs;
+    await this.#catchUpTo(revision, this.#connection.newTimeBudget({ ...options, timeoutMs }));
   }
   close = async () => this.#stopController.abort(new KvError("closed", "the mirror is closed"));
   [Symbol.asyncDispose]() {
     return this.close();
   }
   get #callOptions() {
-    return { timeoutMs: this.#timeoutMs, signal: this.#clusterSessionController.signal };
+    return { timeoutMs: this.#callTimeoutMs, signal: this.#currentSyncController.signal };
   }
   #isStopped() {
     return this.#stopController.signal.aborted;
   }
-  #newReplica() {
+  #newCache() {
     return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalid?.(error)));
   }
   async #start() {
@@ -3007,33 +3020,33 @@ class LiveMirror {
       throw abortError(this.#stopController.signal);
     if (this.#error !== undefined)
       throw this.#error;
-    this.#runClusterSessions(source);
+    this.#syncAcrossClusterChanges(source);
   }
-  async #runClusterSessions(first) {
+  async #syncAcrossClusterChanges(first) {
     for (let source = first;!this.#isStopped(); source = null) {
-      const session = this.#clusterSessionController;
+      const session = this.#currentSyncController;
       const fail = (error) => this.#fail(error, session);
       const forget = onAbort(this.#connection.clusterReplacedSignal, () => session.abort());
-      await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollFreshness().catch(fail)]);
+      await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollStoreRevision().catch(fail)]);
       forget();
       if (!this.#isStopped())
-        await this.#startNewClusterSession();
+        await this.#resetForNewCluster();
     }
   }
-  async #startNewClusterSession() {
+  async #resetForNewCluster() {
     if (this.#revisionInCurrentCluster > 0)
       warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
-    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
+    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#revisionInCurrentCluster = 0;
-    this.#lastKnownFreshAt = NEVER;
+    this.#lastKnownFreshAt = INFINITELY_LONG_AGO;
     this.#notifyListeners();
-    await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
-    this.#connection = this.#connection.latestConnection;
+    await sleep(DELAY_BEFORE_RESYNC_MS * (0.5 + Math.random()), this.#callOptions);
+    this.#connection = this.#connection.latestClusterConnection;
   }
   async #loadAllKeys() {
     const began = now();
-    const source = { replica: this.#newReplica(), revision: 0 };
+    const source = { replica: this.#newCache(), revision: 0 };
     const least = this.#revisionInCurrentCluster;
     let request = { ...this.#range, limit: FIRST_PAGE_KEY_LIMIT, revision: 0 };
     while (request !== null) {
@@ -3045,13 +3058,13 @@ class LiveMirror {
       source.revision = page.revision;
       request = page.nextPageRequest;
     }
-    this.#publish(source);
+    this.#publishStagedChanges(source);
     if (this.#error === undefined)
       this.#markFreshAt(began);
     return source;
   }
   async #runWatchLoop(source) {
-    for (let failures = 0;!this.#clusterSessionController.signal.aborted; failures++) {
+    for (let failures = 0;!this.#currentSyncController.signal.aborted; failures++) {
       try {
         source ??= await this.#loadAllKeys();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
@@ -3061,7 +3074,7 @@ class LiveMirror {
         for await (const { revision, events } of this.#watch.eventsByRevision()) {
           await source.replica.stage(events.map(({ kv }) => kv));
           source.revision = revision;
-          this.#publish(source);
+          this.#publishStagedChanges(source);
           failures = 0;
         }
       } catch (error) {
@@ -3074,25 +3087,25 @@ class LiveMirror {
       await sleep(backoffMs(RETRY_BACKOFF3, failures + 1) * (0.5 + Math.random()), this.#callOptions);
     }
   }
-  #publish({ replica, revision }) {
-    if (this.#clusterSessionController.signal.aborted || revision < this.#revisionInCurrentCluster)
+  #publishStagedChanges({ replica, revision }) {
+    if (this.#currentSyncController.signal.aborted || revision < this.#revisionInCurrentCluster)
       return;
-    this.#setError(this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined);
+    this.#setError(this.#onInvalid === undefined ? replica.decodingErrorsByKey.values().next().value : undefined);
     if (this.#error !== undefined)
       return this.#notifyListeners();
-    const hasChanges = replica.applyStagedChanges() || replica !== this.#replica;
-    this.#replica = replica;
+    const hasChanges = replica.applyStagedChanges() || replica !== this.#cache;
+    this.#cache = replica;
     this.#revisionInCurrentCluster = revision;
     this.#revision = revision;
     this.#notifyListeners(hasChanges);
   }
-  async #pollFreshness() {
+  async #pollStoreRevision() {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#lastKnownFreshAt;!this.#clusterSessionController.signal.aborted; ) {
+    for (let began = this.#lastKnownFreshAt;!this.#currentSyncController.signal.aborted; ) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
       const least = this.#revisionInCurrentCluster;
-      const budget = this.#connection.newBudget(this.#callOptions);
+      const budget = this.#connection.newTimeBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false)
         continue;
@@ -3110,14 +3123,14 @@ class LiveMirror {
   #resetStalenessTimer() {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
-    if (remainingMs > 0 && !this.#clusterSessionController.signal.aborted)
+    if (remainingMs > 0 && !this.#currentSyncController.signal.aborted)
       this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
   async #catchUpTo(revision, budget) {
-    const session = this.#clusterSessionController;
+    const session = this.#currentSyncController;
     let movedMs = performance.now();
-    for (let waits = 1;this.#revisionInCurrentCluster < revision || session !== this.#clusterSessionController; waits++) {
+    for (let waits = 1;this.#revisionInCurrentCluster < revision || session !== this.#currentSyncController; waits++) {
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (this.#isStopped())
@@ -3138,37 +3151,37 @@ class LiveMirror {
   async #waitForRevision(revision, budget) {
     let wake;
     const waiter = () => {
-      if (this.#revisionInCurrentCluster >= revision || this.#clusterSessionController.signal.aborted)
+      if (this.#revisionInCurrentCluster >= revision || this.#currentSyncController.signal.aborted)
         wake?.();
     };
     this.#revisionWaiters.add(waiter);
-    await withinBudget(new Promise((resolve) => wake = resolve), budget);
+    await raceAgainstDeadline(new Promise((resolve) => wake = resolve), budget);
     this.#revisionWaiters.delete(waiter);
   }
   async #askForProgress(isOverdue) {
-    if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined)
+    if (this.#isRequestingWatchProgress || this.#watch === null || this.#error !== undefined)
       return;
-    const session = this.#clusterSessionController;
-    this.#isRequestingProgress = true;
+    const session = this.#currentSyncController;
+    this.#isRequestingWatchProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
-      const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextKeyScanAtMs)
-        await this.#advanceIfScanUnchanged().catch(falseIfTransient);
+      const needsScan = this.#connection.currentEndpoint?.isRaftKv === false && (!isAsked || isOverdue);
+      if (needsScan && performance.now() >= this.#nextScanForChangesAtMs)
+        await this.#advanceRevisionIfKeysUnchanged().catch(falseIfTransient);
       await sleep(PROGRESS_REQUEST_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error, session);
     }
-    this.#isRequestingProgress = false;
+    this.#isRequestingWatchProgress = false;
   }
-  async #advanceIfScanUnchanged() {
+  async #advanceRevisionIfKeysUnchanged() {
     const before = this.#revisionInCurrentCluster;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
-    const response = await this.#connection.read(RPCS.range, request, this.#connection.newBudget(this.#callOptions));
-    const pauseMs = (performance.now() - startMs) * PAUSE_TO_SCAN_TIME_RATIO;
-    this.#nextKeyScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
-    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.totalKeyCount;
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.newTimeBudget(this.#callOptions));
+    const pauseMs = (performance.now() - startMs) * PAUSE_MS_PER_MS_OF_SCAN;
+    this.#nextScanForChangesAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#cache.totalKeyCount;
     if (!isUnchanged || this.#revisionInCurrentCluster !== before || this.#error !== undefined || this.#watch === null)
       return;
     this.#revisionInCurrentCluster = Math.max(before, responseRevision(response));
@@ -3218,19 +3231,19 @@ async function callAndWarnOnError(callback) {
 // src/sdk/update.ts
 var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
 var MAX_BYTES_FOR_VALUE_COMPARE = 256 * 1024;
-var MAX_KEYS_FOR_VALUE_COMPARE = 63;
+var MAX_VALUE_COMPARISONS_PER_TXN = 63;
 function createUpdateMethod(connection, codec, queues) {
   const view = queues.allocateStoreViewId();
   const queueUpdate = (given, change, options) => {
-    requireKnownOptions(options, "guard");
-    const keys = Array.from(given, keyArgument);
-    const budget = connection.newBudget(options);
+    rejectUnknownOptions(options, "guard");
+    const keys = Array.from(given, parseKeyArgument);
+    const budget = connection.newTimeBudget(options);
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0)
       throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length)
       throw invalidArgument("the keys of an update must differ");
-    return queues.runQueued(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
+    return queues.enqueueAndRun(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
   };
   return async (keys, change, options = {}) => {
     if (typeof change !== "function")
@@ -3280,7 +3293,7 @@ function compareAndSwapTxn(keys, old, values) {
     mod_revision: old[at]?.mod_revision ?? 0
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
-  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_KEYS_FOR_VALUE_COMPARE) {
+  if (bytes <= MAX_BYTES_FOR_VALUE_COMPARE && keys.length <= MAX_VALUE_COMPARISONS_PER_TXN) {
     for (const kv of old)
       if (kv !== undefined)
         compare.push({ key: kv.key, target: "VALUE", value: kv.value });
@@ -3293,7 +3306,7 @@ function compareAndSwapTxn(keys, old, values) {
 async function runWithinBudget(connection, budget, work) {
   const stop = linkedAbortController(budget.signal, connection.closed);
   try {
-    const result = await withinBudget(work(), { ...budget, signal: stop.signal });
+    const result = await raceAgainstDeadline(work(), { ...budget, signal: stop.signal });
     if (result !== undefined)
       return result;
     if (stop.signal.aborted)
@@ -3308,27 +3321,30 @@ async function runWithinBudget(connection, budget, work) {
 function newStore(connection, codec, resources, updateQueues) {
   const store = {
     async get(key, options = {}) {
-      requireKnownOptions(options, "revision");
-      const request = { key: keyArgument(key), revision: integerArgument(options.revision, "revision") };
-      const [kv] = (await connection.read(RPCS.range, request, connection.newBudget(options))).kvs;
+      rejectUnknownOptions(options, "revision");
+      const request = {
+        key: parseKeyArgument(key),
+        revision: parseIntegerArgument(options.revision, "revision")
+      };
+      const [kv] = (await connection.read(RPCS.range, request, connection.newTimeBudget(options))).kvs;
       return kv && decodeKeyValue(kv, codec);
     },
     async put(key, value, options = {}) {
-      requireKnownOptions(options, "ttl", "lease", "guard");
+      rejectUnknownOptions(options, "ttl", "lease", "guard");
       const { ttl, lease, guard } = options;
       if (ttl !== undefined && lease !== undefined)
         throw invalidArgument("give either ttl or lease");
-      const budget = connection.newBudget(options);
-      const put = { key: keyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
+      const budget = connection.newTimeBudget(options);
+      const put = { key: parseKeyArgument(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
       if (ttl !== undefined)
         put.lease = (await requestLease(connection, ttl, budget)).ID;
       const written = guard === undefined ? connection.write(RPCS.put, put, budget) : sendGuardedTxn(connection, { success: [{ request_put: put }] }, guard, budget);
       return { revision: responseRevision(await written) };
     },
     async delete(keys, options = {}) {
-      requireKnownOptions(options, "guard");
+      rejectUnknownOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
-      const response = await sendGuardedTxn(connection, request, options.guard, connection.newBudget(options));
+      const response = await sendGuardedTxn(connection, request, options.guard, connection.newTimeBudget(options));
       return {
         revision: responseRevision(response),
         deleted: Number(response.responses[0]?.response_delete_range?.deleted)
@@ -3336,8 +3352,8 @@ function newStore(connection, codec, resources, updateQueues) {
     },
     update: createUpdateMethod(connection, codec, updateQueues),
     async transaction(transaction, options = {}) {
-      requireKnownOptions(options, "guard");
-      const budget = connection.newBudget(options);
+      rejectUnknownOptions(options, "guard");
+      const budget = connection.newTimeBudget(options);
       const response = await sendGuardedTxn(connection, await transactionRequest(transaction, codec), options.guard, budget);
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
       const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch((error) => error);
@@ -3360,16 +3376,16 @@ function newStore(connection, codec, resources, updateQueues) {
   };
   return {
     ...store,
-    put: resources.trackWriteForClose(store.put),
-    delete: resources.trackWriteForClose(store.delete),
-    update: resources.trackWriteForClose(store.update),
-    transaction: resources.trackWriteForClose(store.transaction)
+    put: resources.wrapWriteSoCloseWaitsForIt(store.put),
+    delete: resources.wrapWriteSoCloseWaitsForIt(store.delete),
+    update: resources.wrapWriteSoCloseWaitsForIt(store.update),
+    transaction: resources.wrapWriteSoCloseWaitsForIt(store.transaction)
   };
 }
 
 // src/sdk/update-queues.ts
 var import_node_async_hooks2 = require("node:async_hooks");
-var MAX_CALLBACK_BLOCKING_MS = 2500;
+var MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
 
 class UpdateQueues {
   #queueTails = new Map;
@@ -3379,19 +3395,19 @@ class UpdateQueues {
   allocateStoreViewId() {
     return ++this.#lastStoreViewId;
   }
-  async runQueued(view, keys, budget, update) {
+  async enqueueAndRun(view, keys, budget, update) {
     const outer = this.#enclosingUpdate.getStore();
     const turn = {
-      nestingDepth: outer !== undefined && this.#unfinishedUpdates.has(outer) ? outer.nestingDepth + 1 : 0
+      enclosingUpdateCount: outer !== undefined && this.#unfinishedUpdates.has(outer) ? outer.enclosingUpdateCount + 1 : 0
     };
-    const inClient = this.#enqueue(keys.map((key) => `all/${turn.nestingDepth}/${key}`));
-    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.nestingDepth}/${key}`));
+    const inClient = this.#enqueue(keys.map((key) => `all/${turn.enclosingUpdateCount}/${key}`));
+    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.enclosingUpdateCount}/${key}`));
     let overdue;
     this.#unfinishedUpdates.add(turn);
     try {
-      await withinBudget(Promise.all([inClient.earlier, inView.earlier]), budget);
+      await raceAgainstDeadline(Promise.all([inClient.earlier, inView.earlier]), budget);
       return await update(async (change) => {
-        overdue = setTimeout(inClient.leave, MAX_CALLBACK_BLOCKING_MS).unref();
+        overdue = setTimeout(inClient.leave, MAX_WAIT_BEHIND_SLOW_CALLBACK_MS).unref();
         const result = await this.#enclosingUpdate.run(turn, change);
         clearTimeout(overdue);
         return result;
@@ -3440,12 +3456,12 @@ function newClient(connection) {
   };
   const waitForLock = async (name, value, options) => {
     const contender = contenderOf(name, value, options);
-    const lock = await resources.runUntilClose(newTimeBudget(options, Infinity), (budget) => acquireQueuedLock(contender, budget));
+    const lock = await resources.runAndAbortOnClose(newTimeBudget(options, Infinity), (budget) => acquireQueuedLock(contender, budget));
     return forwardAborts(lock, options);
   };
   const campaign = async (name, value, options = {}) => {
-    requireKnownOptions(options, "ttl");
-    return resources.trackManuallyHeldLock(await waitForLock(name, value, options));
+    rejectUnknownOptions(options, "ttl");
+    return resources.trackLockWithoutCallback(await waitForLock(name, value, options));
   };
   const close = async (options) => resources.close(newTimeBudget({ timeoutMs: options?.timeoutMs }, DEFAULT_CLOSE_TIMEOUT_MS).deadline);
   return {
@@ -3453,30 +3469,30 @@ function newClient(connection) {
     bytes: newStore(connection, BYTES_CODEC, resources, updateQueues),
     json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
-      requireKnownOptions(options, "ttl");
-      const lease = await resources.newLease(options.ttl, connection.newBudget(options));
+      rejectUnknownOptions(options, "ttl");
+      const lease = await resources.newLease(options.ttl, connection.newTimeBudget(options));
       onAbort(lease.lostSignal, () => warn(lease.lostSignal.reason.message));
       return lease;
     },
     async register(key, value, options = {}) {
-      requireKnownOptions(options, "ttl");
+      rejectUnknownOptions(options, "ttl");
       const { ttl } = options;
-      return HeldRegistration.register({
+      return KeptAliveRegistration.register({
         connection,
-        key: keyArgument(key),
-        value: bytesArgument(value, "a value"),
+        key: parseKeyArgument(key),
+        value: parseBytesArgument(value, "a value"),
         newLease: (budget, current) => resources.newLease(ttl, budget, current)
-      }, connection.newBudget(options));
+      }, connection.newTimeBudget(options));
     },
     lock: (name, options) => campaign(name, "", options),
     async tryLock(name, options = {}) {
-      requireKnownOptions(options, "ttl", "value");
+      rejectUnknownOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
-      const lock = await resources.runUntilClose(connection.newBudget(options), (budget) => acquireIfFree(contender, budget));
-      return lock && resources.trackManuallyHeldLock(forwardAborts(lock, options));
+      const lock = await resources.runAndAbortOnClose(connection.newTimeBudget(options), (budget) => acquireIfFree(contender, budget));
+      return lock && resources.trackLockWithoutCallback(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
-      requireKnownOptions(options, "ttl", "value");
+      rejectUnknownOptions(options, "ttl", "value");
       return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,
@@ -3523,7 +3539,7 @@ class Login {
   #token = null;
   #isAuthOff = false;
   #pendingLogin = null;
-  #loginCooldown = { untilMs: -Infinity };
+  #cooldownAfterLastLogin = { untilMs: -Infinity };
   constructor(accounts, clock) {
     this.#loadAccounts = accounts;
     this.#clock = clock;
@@ -3556,19 +3572,19 @@ class Login {
     return this.#logInAfterDenial(authenticate);
   }
   async #logInAfterDenial(authenticate) {
-    if (this.#pendingLogin === null && this.#clock.nowMs() < this.#loginCooldown.untilMs) {
-      if (this.#loginCooldown.refusal !== undefined)
-        throw this.#loginCooldown.refusal;
+    if (this.#pendingLogin === null && this.#clock.nowMs() < this.#cooldownAfterLastLogin.untilMs) {
+      if (this.#cooldownAfterLastLogin.refusal !== undefined)
+        throw this.#cooldownAfterLastLogin.refusal;
       if (this.#token !== null)
         return false;
     }
     try {
       const hasAccount = await this.logIn(authenticate);
-      this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
+      this.#cooldownAfterLastLogin = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS };
       return hasAccount;
     } catch (refusal) {
       if (isPermanentError(refusal))
-        this.#loginCooldown = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
+        this.#cooldownAfterLastLogin = { untilMs: this.#clock.nowMs() + MIN_LOGIN_INTERVAL_MS, refusal };
       throw refusal;
     }
   }
@@ -3650,42 +3666,42 @@ function errorOutcome(status) {
 
 // src/client-core/silence.ts
 var LIVENESS_CHECK_INTERVAL_MS = 500;
-var MAX_SMALL_REQUEST_BYTES = 16 * 1024;
-var CONTROL_FRAME_BYTES_PER_CHECK = 256;
-var CONTROL_FRAME_BYTES_PER_CALL = 32;
-var TRANSIT_BYTES_PER_EXTRA_TIMEOUT = 32 * 1024;
+var MAX_BYTES_WITHOUT_EXTRA_TIMEOUT = 16 * 1024;
+var IGNORED_BYTES_PER_LIVENESS_CHECK = 256;
+var IGNORED_BYTES_PER_CALL = 32;
+var BYTES_PER_TIMEOUT_EXTENSION = 32 * 1024;
 var MAX_TIMEOUT_MULTIPLIER = 5;
 
 class SilenceDetector {
   #timeoutMs;
   #silentMs = 0;
   #inFlightUploadBytes = 0;
-  #unansweredEndedUploadBytes = 0;
+  #possiblyQueuedUploadBytes = 0;
   #partialResponseBytes = 0;
   #receivedBytes = 0;
-  #callsSinceCheck = 0;
-  #hasAnswerSinceCheck = false;
+  #callsSinceLivenessCheck = 0;
+  #hasAnswerSinceLivenessCheck = false;
   constructor(timeoutMs) {
     this.#timeoutMs = timeoutMs;
   }
   get hasTimedOut() {
-    const transitBytes = this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes + this.#partialResponseBytes;
-    const timeouts = Math.min(MAX_TIMEOUT_MULTIPLIER, 1 + Math.floor(transitBytes / TRANSIT_BYTES_PER_EXTRA_TIMEOUT));
+    const transitBytes = this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes + this.#partialResponseBytes;
+    const timeouts = Math.min(MAX_TIMEOUT_MULTIPLIER, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT_EXTENSION));
     return this.#silentMs >= timeouts * this.#timeoutMs;
   }
   recordCallStart(requestBytes) {
-    this.#callsSinceCheck += 1;
-    if (requestBytes > MAX_SMALL_REQUEST_BYTES)
+    this.#callsSinceLivenessCheck += 1;
+    if (requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT)
       this.#inFlightUploadBytes += requestBytes;
   }
   recordCallEnd(requestBytes) {
-    const largeBytes = requestBytes > MAX_SMALL_REQUEST_BYTES ? requestBytes : 0;
+    const largeBytes = requestBytes > MAX_BYTES_WITHOUT_EXTRA_TIMEOUT ? requestBytes : 0;
     this.#inFlightUploadBytes -= largeBytes;
-    this.#unansweredEndedUploadBytes += largeBytes;
+    this.#possiblyQueuedUploadBytes += largeBytes;
   }
   recordAnswer() {
-    this.#hasAnswerSinceCheck = true;
-    this.#unansweredEndedUploadBytes = 0;
+    this.#hasAnswerSinceLivenessCheck = true;
+    this.#possiblyQueuedUploadBytes = 0;
     this.#partialResponseBytes = 0;
   }
   recordProbeStart() {
@@ -3693,15 +3709,15 @@ class SilenceDetector {
   }
   updateSilentTime(receivedBytes) {
     const newBytes = receivedBytes - this.#receivedBytes;
-    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#unansweredEndedUploadBytes > 0;
-    const isDownloading = newBytes > CONTROL_FRAME_BYTES_PER_CHECK + CONTROL_FRAME_BYTES_PER_CALL * this.#callsSinceCheck;
-    if (isDownloading && !this.#hasAnswerSinceCheck)
+    const isUploading = newBytes > 0 && this.#inFlightUploadBytes + this.#possiblyQueuedUploadBytes > 0;
+    const isDownloading = newBytes > IGNORED_BYTES_PER_LIVENESS_CHECK + IGNORED_BYTES_PER_CALL * this.#callsSinceLivenessCheck;
+    if (isDownloading && !this.#hasAnswerSinceLivenessCheck)
       this.#partialResponseBytes += newBytes;
-    const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;
+    const isMoving = this.#hasAnswerSinceLivenessCheck || isUploading || isDownloading;
     this.#silentMs = isMoving ? 0 : this.#silentMs + LIVENESS_CHECK_INTERVAL_MS;
     this.#receivedBytes = receivedBytes;
-    this.#callsSinceCheck = 0;
-    this.#hasAnswerSinceCheck = false;
+    this.#callsSinceLivenessCheck = 0;
+    this.#hasAnswerSinceLivenessCheck = false;
   }
 }
 
@@ -3747,7 +3763,7 @@ class Endpoint {
   user = "";
   #dialSettings;
   #channel;
-  #silenceDetector;
+  #serverSilenceDetector;
   #livenessTimeoutMs;
   #inFlightCalls = new Set;
   #livenessTimer;
@@ -3761,7 +3777,7 @@ class Endpoint {
     this.#dialSettings = dialing;
     this.#livenessTimeoutMs = probeMs;
     this.#channel = dialing.dial(address, round);
-    this.#silenceDetector = new SilenceDetector(probeMs);
+    this.#serverSilenceDetector = new SilenceDetector(probeMs);
   }
   async connect(budget) {
     const { IDLE, CONNECTING, READY } = this.#dialSettings.grpc.connectivityState;
@@ -3823,13 +3839,13 @@ class Endpoint {
       const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget)
           each();
-        this.#silenceDetector.recordCallEnd(requestBytes);
+        this.#serverSilenceDetector.recordCallEnd(requestBytes);
         if ("response" in attempt)
           this.#recordAnswer();
         this.#removeCall(open);
         resolve(attempt);
       });
-      this.#silenceDetector.recordCallStart(requestBytes);
+      this.#serverSilenceDetector.recordCallStart(requestBytes);
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#inFlightCalls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
@@ -3866,11 +3882,11 @@ class Endpoint {
   }
   #recordAnswer() {
     this.#lastAnswerAtMs = performance.now();
-    this.#silenceDetector.recordAnswer();
+    this.#serverSilenceDetector.recordAnswer();
   }
   #checkLiveness() {
-    this.#silenceDetector.updateSilentTime(this.#channel.receivedBytes);
-    if (this.#isProbing && this.#silenceDetector.hasTimedOut)
+    this.#serverSilenceDetector.updateSilentTime(this.#channel.receivedBytes);
+    if (this.#isProbing && this.#serverSilenceDetector.hasTimedOut)
       return this.abandon();
     const nowMs = performance.now();
     const silentMs = nowMs - this.#lastAnswerAtMs;
@@ -3883,7 +3899,7 @@ class Endpoint {
   async #probe() {
     const sentMs = performance.now();
     this.#isProbing = true;
-    this.#silenceDetector.recordProbeStart();
+    this.#serverSilenceDetector.recordProbeStart();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
     if ("response" in attempt || toAttemptFailure(attempt.error, this).remedy !== "otherMember")
@@ -3996,25 +4012,25 @@ var ASSUME_REPLACED_AFTER_MS = 5000;
 class ClusterReplacementDetector {
   #addresses;
   knownMemberAddresses = new Set;
-  #otherClusterSinceMs = new Map;
+  #firstMismatchMsByAddress = new Map;
   constructor(addresses) {
     this.#addresses = addresses;
   }
   recordOwnClusterAnswer(address) {
     this.knownMemberAddresses.add(address);
-    if (this.#otherClusterSinceMs.size > 0)
-      this.#otherClusterSinceMs.clear();
+    if (this.#firstMismatchMsByAddress.size > 0)
+      this.#firstMismatchMsByAddress.clear();
   }
-  resetIfNoLeaderError(error) {
+  resetIfErrorMeansNoLeader(error) {
     if (hasErrorName(error, "noLeader", "leaderUnknown"))
-      this.#otherClusterSinceMs.clear();
+      this.#firstMismatchMsByAddress.clear();
   }
-  recordOtherClusterAnswer(address, nowMs) {
-    const sinceMs = this.#otherClusterSinceMs.get(address) ?? nowMs;
-    this.#otherClusterSinceMs.set(address, sinceMs);
+  recordMismatchAndCheckReplaced(address, nowMs) {
+    const sinceMs = this.#firstMismatchMsByAddress.get(address) ?? nowMs;
+    this.#firstMismatchMsByAddress.set(address, sinceMs);
     if (!this.knownMemberAddresses.has(address))
       return false;
-    return nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS || this.#addresses.every((each) => this.#otherClusterSinceMs.has(each));
+    return nowMs - sinceMs >= ASSUME_REPLACED_AFTER_MS || this.#addresses.every((each) => this.#firstMismatchMsByAddress.has(each));
   }
 }
 
@@ -4036,7 +4052,7 @@ class WriteIdAllocator {
     this.#pendingWriteNumbers.add(call);
     return {
       headerValue: (isRepeated) => formatRetryIdsHeader({ ...ids, sinceRevision: isRepeated ? revision : null }),
-      finish: () => {
+      markWriteFinished: () => {
         this.#pendingWriteNumbers.delete(call);
         while (this.#oldestPendingWriteNumber <= this.#lastWriteNumber && !this.#pendingWriteNumbers.has(this.#oldestPendingWriteNumber))
           this.#oldestPendingWriteNumber += 1;
@@ -4047,8 +4063,8 @@ class WriteIdAllocator {
 
 // src/client-core/connection.ts
 var RETRY_BACKOFF4 = { firstMs: 10, maxMs: 250 };
-var OVERLOAD_RETRY_TIME_MARGIN = { factor: 20, minMs: 200, maxMs: 2500 };
-var OLD_CLUSTER_POLL_BACKOFF = { firstMs: 1000, maxMs: 60000 };
+var TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 };
+var REPLACED_CLUSTER_POLL_BACKOFF = { firstMs: 1000, maxMs: 60000 };
 var CLUSTER_POLL_TIMEOUT_MS = 5000;
 
 class FailoverConnection {
@@ -4056,20 +4072,20 @@ class FailoverConnection {
   #settings;
   #dialSettings;
   #login;
-  #authenticate = (account) => this.read(RPCS.authenticate, account, this.newBudget());
+  #authenticate = (account) => this.read(RPCS.authenticate, account, this.newTimeBudget());
   #closeController = new AbortController;
-  #writeIds = new WriteIdAllocator;
+  #writeIdAllocator = new WriteIdAllocator;
   #picker;
   #inFlightWriteCount = 0;
   #refusesWrites = false;
   #onWritesDrained = () => {};
   #lastSeenRevision = 0;
   #clusterId;
-  #clusterIdCheckedEndpoint = null;
+  #endpointWithVerifiedCluster = null;
   #replacementDetector;
   #clusterReplacedController = new AbortController;
-  #newClusterConnection = null;
-  #originalConnection = this;
+  #nextClusterConnection = null;
+  #firstClusterConnection = this;
   #needsLogin = false;
   constructor(settings) {
     const { account } = settings;
@@ -4089,16 +4105,16 @@ class FailoverConnection {
   get clusterReplacedSignal() {
     return this.#clusterReplacedController.signal;
   }
-  get latestConnection() {
-    let latest = this.#originalConnection;
-    while (latest.#newClusterConnection !== null)
-      latest = latest.#newClusterConnection;
+  get latestClusterConnection() {
+    let latest = this.#firstClusterConnection;
+    while (latest.#nextClusterConnection !== null)
+      latest = latest.#nextClusterConnection;
     return latest;
   }
-  get endpoint() {
+  get currentEndpoint() {
     return this.#picker.usableEndpoint;
   }
-  newBudget(options = {}) {
+  newTimeBudget(options = {}) {
     return newTimeBudget(options, this.#settings.timeoutMs);
   }
   read(rpc, request, budget) {
@@ -4109,7 +4125,7 @@ class FailoverConnection {
       throw new KvError("closed", "the client is closed");
     this.#inFlightWriteCount += 1;
     if (this.pendingWatchStarts.size > 0)
-      await withinBudget(Promise.allSettled(this.pendingWatchStarts), budget);
+      await raceAgainstDeadline(Promise.allSettled(this.pendingWatchStarts), budget);
     const write = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
       return await this.#call(rpc, request, budget, write);
@@ -4118,7 +4134,7 @@ class FailoverConnection {
         throw cause;
       throw new KvError("unknownOutcome", `the write may or may not take effect: ${cause.message}`, { cause });
     } finally {
-      write.id?.finish();
+      write.id?.markWriteFinished();
       if (--this.#inFlightWriteCount === 0)
         this.#onWritesDrained();
     }
@@ -4126,7 +4142,7 @@ class FailoverConnection {
   async drainWrites(budget) {
     this.#refusesWrites = true;
     if (this.#inFlightWriteCount > 0)
-      await withinBudget(new Promise((resolve) => this.#onWritesDrained = resolve), budget);
+      await raceAgainstDeadline(new Promise((resolve) => this.#onWritesDrained = resolve), budget);
   }
   async logIn() {
     await this.#login?.logIn(this.#authenticate);
@@ -4164,16 +4180,16 @@ class FailoverConnection {
   async #call(rpc, request, budget, write) {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
     if (login !== null && this.#needsLogin)
-      await withinBudget(this.logIn(), budget);
+      await raceAgainstDeadline(this.logIn(), budget);
     const call = {
       budget,
       login,
       attemptCount: 0,
-      endpoint: this.endpoint,
+      endpoint: this.currentEndpoint,
       sentAtMs: 0,
       lastError: null,
       minTimeLeftToRetryMs: 0,
-      otherClusterAddresses: []
+      wrongClusterAddresses: []
     };
     try {
       return await callWithRetries({
@@ -4187,12 +4203,12 @@ class FailoverConnection {
           this.#throwIfAbortedOrLate(budget, call.lastError);
           call.attemptCount += 1;
           call.sentAtMs = performance.now();
-          const outcome = await this.#attempt(defined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
+          const outcome = await this.#attempt(requireDefined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
           if ("error" in outcome)
             call.lastError = outcome.error;
           return outcome;
         },
-        limitLoginWait: (renewal) => withinBudget(renewal, budget),
+        limitLoginWait: (renewal) => raceAgainstDeadline(renewal, budget),
         retry: (failure) => this.#prepareRetry(call, failure, write)
       });
     } catch (error) {
@@ -4207,20 +4223,20 @@ class FailoverConnection {
       if (call.attemptCount > 0)
         await sleep(backoffMs(RETRY_BACKOFF4, call.attemptCount) * (0.5 + Math.random()), budget);
       if (login?.token === null && login.pendingLogin !== null)
-        await withinBudget(login.pendingLogin, budget);
+        await raceAgainstDeadline(login.pendingLogin, budget);
       if (call.minTimeLeftToRetryMs > 0 && timeLeftMs(budget) < call.minTimeLeftToRetryMs)
         await this.#failAtDeadline(call);
       this.#throwIfAbortedOrLate(budget, call.lastError);
-      if (this.endpoint === null)
-        await withinBudget(this.#picker.openNextEndpoint(this.closed), budget).catch((error) => {
-          this.#replacementDetector.resetIfNoLeaderError(error);
-          if (call.otherClusterAddresses.length > 0)
+      if (this.currentEndpoint === null)
+        await raceAgainstDeadline(this.#picker.openNextEndpoint(this.closed), budget).catch((error) => {
+          this.#replacementDetector.resetIfErrorMeansNoLeader(error);
+          if (call.wrongClusterAddresses.length > 0)
             return;
           if (error.code === "unauthenticated")
             throw error;
           call.lastError = error;
         });
-      call.endpoint = this.endpoint;
+      call.endpoint = this.currentEndpoint;
       if (call.endpoint === null)
         call.attemptCount += 1;
     } while (call.endpoint === null);
@@ -4232,21 +4248,21 @@ class FailoverConnection {
     this.#throwIfAbortedOrLate({ deadline: 0, signal: budget.signal }, lastError);
   }
   #prepareRetry(call, { error, remedy }, write) {
-    const { budget, otherClusterAddresses } = call;
-    const endpoint = defined(call.endpoint, "a call has an endpoint");
+    const { budget, wrongClusterAddresses } = call;
+    const endpoint = requireDefined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      if (this.#newClusterConnection !== null && otherClusterAddresses.includes(endpoint.address))
+      if (this.#nextClusterConnection !== null && wrongClusterAddresses.includes(endpoint.address))
         throw error;
-      otherClusterAddresses.push(endpoint.address);
+      wrongClusterAddresses.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => otherClusterAddresses.includes(address)))
+    if (this.#settings.addresses.every((address) => wrongClusterAddresses.includes(address)))
       throw error;
     this.#throwIfAbortedOrLate(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF4.firstMs)
       endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined)
       throw error;
-    const { factor, minMs, maxMs } = OVERLOAD_RETRY_TIME_MARGIN;
+    const { factor, minMs, maxMs } = TIME_NEEDED_FOR_OVERLOAD_RETRY;
     const tookMs = performance.now() - call.sentAtMs;
     call.minTimeLeftToRetryMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
   }
@@ -4269,12 +4285,12 @@ class FailoverConnection {
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
-      return { error, effect: "none", remedy: "otherMember" };
+      return { error, writeEffect: "none", remedy: "otherMember" };
     }
     if (write !== null && endpoint.retryScope === undefined) {
       const refusal = await this.#awaitRetryScope(write, endpoint, budget);
       if (refusal !== null)
-        return { error: refusal, effect: "none", remedy: "otherMember" };
+        return { error: refusal, writeEffect: "none", remedy: "otherMember" };
     }
     const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepareWrite(write, endpoint));
     if ("response" in attempt && this.#verifyClusterId(attempt.response, endpoint)) {
@@ -4282,66 +4298,66 @@ class FailoverConnection {
       this.#lastSeenRevision = responseRevision(attempt.response) || this.#lastSeenRevision;
       return attempt;
     }
-    const failure = "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : otherClusterFailure(endpoint.address);
-    this.#replacementDetector.resetIfNoLeaderError(failure.error);
-    if (write !== null && failure.effect !== "none")
-      write.mayHaveApplied = failure.effect !== "noneEver";
-    return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
+    const failure = "error" in attempt ? toAttemptFailure(attempt.error, endpoint) : clusterIdMismatchFailure(endpoint.address);
+    this.#replacementDetector.resetIfErrorMeansNoLeader(failure.error);
+    if (write !== null && failure.writeEffect !== "none")
+      write.mayHaveApplied = failure.writeEffect !== "noneEver";
+    return write !== null && failure.writeEffect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
   #needsClusterIdCheck(endpoint) {
-    return this.#clusterId !== undefined && endpoint !== this.#clusterIdCheckedEndpoint;
+    return this.#clusterId !== undefined && endpoint !== this.#endpointWithVerifiedCluster;
   }
   #verifyClusterId({ header }, endpoint) {
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n)
       return true;
     this.#clusterId ??= clusterId;
-    if (endpoint !== this.#clusterIdCheckedEndpoint && endpoint.standbySourceClusterId === this.#clusterId.toString(16))
+    if (endpoint !== this.#endpointWithVerifiedCluster && endpoint.standbySourceClusterId === this.#clusterId.toString(16))
       this.#clusterId = clusterId;
-    this.#clusterIdCheckedEndpoint = clusterId === this.#clusterId ? endpoint : null;
+    this.#endpointWithVerifiedCluster = clusterId === this.#clusterId ? endpoint : null;
     this.#detectClusterReplacement(endpoint.address, clusterId);
-    return this.#clusterIdCheckedEndpoint !== null;
+    return this.#endpointWithVerifiedCluster !== null;
   }
   #detectClusterReplacement(address, clusterId) {
     if (clusterId === this.#clusterId) {
       this.#replacementDetector.recordOwnClusterAnswer(address);
       this.#closeNewClusterConnection();
-    } else if (this.#newClusterConnection === null && this.#replacementDetector.recordOtherClusterAnswer(address, performance.now())) {
+    } else if (this.#nextClusterConnection === null && this.#replacementDetector.recordMismatchAndCheckReplaced(address, performance.now())) {
       const successor = new FailoverConnection({
         ...this.#settings,
         firstAddressIndex: this.#settings.addresses.indexOf(address)
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
-      successor.#originalConnection = this.#originalConnection;
+      successor.#firstClusterConnection = this.#firstClusterConnection;
       for (const each of this.#replacementDetector.knownMemberAddresses)
         successor.#replacementDetector.recordOwnClusterAnswer(each);
       onAbort(this.closed, () => successor.close());
-      this.#newClusterConnection = successor;
+      this.#nextClusterConnection = successor;
       this.#clusterReplacedController.abort();
       this.#pollForOldCluster(successor.closed);
     }
   }
   async #pollForOldCluster(signal) {
     for (let polls = 1;; polls++) {
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL_BACKOFF, polls)).unref());
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(REPLACED_CLUSTER_POLL_BACKOFF, polls)).unref());
       if (signal.aborted)
         return;
       await this.read(RPCS.members, {}, newTimeBudget({ signal }, CLUSTER_POLL_TIMEOUT_MS)).catch(() => {});
     }
   }
   #closeNewClusterConnection() {
-    const successor = this.#newClusterConnection;
+    const successor = this.#nextClusterConnection;
     if (successor === null)
       return;
-    this.#newClusterConnection = null;
+    this.#nextClusterConnection = null;
     this.#clusterReplacedController = new AbortController;
     successor.#closeNewClusterConnection();
     successor.#clusterReplacedController.abort();
     successor.close();
   }
   async #awaitRetryScope(write, endpoint, budget) {
-    await withinBudget(endpoint.refreshRetryScope(), budget);
+    await raceAgainstDeadline(endpoint.refreshRetryScope(), budget);
     this.#throwIfAbortedOrLate(budget, null);
     if (!endpoint.isUsable)
       return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
@@ -4355,7 +4371,7 @@ class FailoverConnection {
     write.retryScope = retryScope;
     if (retryScope === undefined)
       return { until: this.closed };
-    write.id ??= this.#writeIds.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
+    write.id ??= this.#writeIdAllocator.next(this.#settings.account?.name ?? user, this.#lastSeenRevision);
     return { headers: { [RETRY_IDS_HEADER]: write.id.headerValue(write.mayHaveApplied) } };
   }
   #throwIfAbortedOrLate(budget, last) {
@@ -4365,7 +4381,7 @@ class FailoverConnection {
     if (timeLeftMs(budget) >= 1)
       return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    const code = this.#newClusterConnection === null ? "unavailable" : "clusterChanged";
+    const code = this.#nextClusterConnection === null ? "unavailable" : "clusterChanged";
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause
     });
@@ -4407,14 +4423,14 @@ class SocketChannel {
   constructor(grpc, address, settings) {
     this.#settings = settings;
     grpc.experimental.registerResolver(RESOLVER_SCHEME, ChannelResolver);
-    const credentials = credentialsFromConnector(grpc, settings.tlsHandshake !== null, {
+    const credentials = credentialsFromConnector(grpc, settings.performTlsHandshake !== null, {
       waitForReady: async () => {
         if (!this.#mayConnect)
           throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
-        socket: withByteCount(await this.#registerSocketAndHandshake(plain)),
-        secure: settings.tlsHandshake !== null
+        socket: withAccurateBytesRead(await this.#registerSocketAndHandshake(plain)),
+        secure: settings.performTlsHandshake !== null
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
       destroy: () => {}
@@ -4431,7 +4447,7 @@ class SocketChannel {
   get tlsAdvice() {
     if (this.#sockets.size === 0 || this.receivedBytes > 0)
       return;
-    return `check whether the server ${this.#settings.tlsHandshake === null ? "needs" : "uses"} TLS`;
+    return `check whether the server ${this.#settings.performTlsHandshake === null ? "needs" : "uses"} TLS`;
   }
   forbidReconnect() {
     this.#mayConnect = false;
@@ -4451,8 +4467,8 @@ class SocketChannel {
   }
   async #resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
-    const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = rotateIps(ips, this.#settings.previousDialCount).map((host) => {
+    const ips = await this.#settings.resolveHostToIps(hostOf(address));
+    const endpoints = rotateIps(ips, this.#settings.earlierDialsToAddress).map((host) => {
       const connect = new AbortController;
       this.#connectAbortControllers.push(connect);
       return { addresses: [{ host, port, signal: connect.signal }] };
@@ -4461,10 +4477,10 @@ class SocketChannel {
   }
   async #registerSocketAndHandshake(plain) {
     this.#sockets.add(plain.on("error", () => {}));
-    if (this.#settings.tlsHandshake === null)
+    if (this.#settings.performTlsHandshake === null)
       return plain;
     try {
-      const socket = await this.#settings.tlsHandshake(plain);
+      const socket = await this.#settings.performTlsHandshake(plain);
       this.#sockets.delete(plain);
       this.#sockets.add(socket);
       return socket.on("error", (error) => this.tlsError ??= error);
@@ -4481,7 +4497,7 @@ function rotateIps(ips, round) {
   const first = round % ips.length;
   return [...sorted.slice(first), ...sorted.slice(0, first)];
 }
-function withByteCount(socket) {
+function withAccurateBytesRead(socket) {
   if (process.versions["bun"] === undefined || socket.destroyed)
     return socket;
   const stream = new import_node_stream.Duplex({
@@ -4546,9 +4562,9 @@ function dialSettingsFor(tls) {
   return {
     grpc,
     dial: (address, round) => new SocketChannel(grpc, address, {
-      lookUp: resolveHostAddresses,
-      previousDialCount: round,
-      tlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
+      resolveHostToIps: resolveHostAddresses,
+      earlierDialsToAddress: round,
+      performTlsHandshake: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
     })
   };
 }
@@ -4561,9 +4577,9 @@ async function resolveHostAddresses(host) {
   return ips;
 }
 function buildSecureContext(tls) {
-  requireKnownFields(tls, "ca", "cert", "key");
+  rejectUnknownFields(tls, "ca", "cert", "key");
   const [ca, key, cert] = ["ca", "key", "cert"].map((name) => {
-    const pem = tls[name] === undefined ? undefined : bytesArgument(tls[name], `tls.${name}`);
+    const pem = tls[name] === undefined ? undefined : parseBytesArgument(tls[name], `tls.${name}`);
     if (pem?.includes("-----BEGIN") === false)
       throw invalidArgument(`tls.${name} must be the content of a PEM file, and not its path`);
     return pem;
@@ -4594,7 +4610,7 @@ async function startTls(plain, host, secureContext) {
 // src/sdk/index.ts
 var ENDPOINT_PATTERN = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;
 async function connect2(options = {}) {
-  requireKnownOptions(options, "endpoints", "tls", "user", "password");
+  rejectUnknownOptions(options, "endpoints", "tls", "user", "password");
   const { endpoints = "127.0.0.1:8001", tls, user, password, timeoutMs = 1e4 } = options;
   if (typeof user !== typeof password)
     throw invalidArgument("give both user and password");
@@ -4618,11 +4634,11 @@ async function connect2(options = {}) {
     timeoutMs
   });
   try {
-    const budget = connection.newBudget(options);
-    await withinBudget(connection.logIn(), { ...budget, deadline: Infinity });
+    const budget = connection.newTimeBudget(options);
+    await raceAgainstDeadline(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
     isConnecting = false;
-    await withinBudget(connection.requireOneCluster(), budget);
+    await raceAgainstDeadline(connection.requireOneCluster(), budget);
     return newClient(connection);
   } catch (error) {
     connection.close();

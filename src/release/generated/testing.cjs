@@ -63,7 +63,7 @@ var import_node_net = require("node:net");
 var HOST = "127.0.0.1";
 var LOWEST_PORT = 12000;
 var HIGHEST_PORT = 31000;
-var MAX_RESERVE_ATTEMPTS = 200;
+var MAX_PORT_RESERVATION_ATTEMPTS = 200;
 async function reservePort() {
   for (let attempt = 1;; attempt += 1) {
     const port = import_node_crypto.randomInt(LOWEST_PORT, HIGHEST_PORT);
@@ -79,7 +79,7 @@ async function reservePort() {
       return { port, release: () => void socket.close() };
     } catch (cause) {
       socket.close();
-      if (attempt === MAX_RESERVE_ATTEMPTS)
+      if (attempt === MAX_PORT_RESERVATION_ATTEMPTS)
         throw new Error(`no free port on ${HOST}: ${String(cause)}`, { cause });
     }
   }
@@ -248,7 +248,7 @@ class Sandbox {
 
 // src/sdk/testing/index.ts
 var MAX_MEMBERS = 9;
-var WAIT_TIMEOUT_MS = 60000;
+var CLUSTER_POLLING_TIMEOUT_MS = 60000;
 var POLL_INTERVAL_MS = 20;
 async function startCluster(options = {}) {
   const { members = 1, flags = [], executable = defaultExecutable(), ...others } = options;
@@ -373,13 +373,13 @@ class Cluster {
     const logOf = ({ name }) => `
 The log of ${name}:
 ${this.#sandbox.logTail(name)}`;
-    for (const endMs = performance.now() + WAIT_TIMEOUT_MS;; await import_promises.setTimeout(POLL_INTERVAL_MS)) {
+    for (const endMs = performance.now() + CLUSTER_POLLING_TIMEOUT_MS;; await import_promises.setTimeout(POLL_INTERVAL_MS)) {
       this.#checkNotStopped();
       const ended = needed.find(({ child }) => child?.exitReason !== null);
       if (ended !== undefined)
         throw new Error(`${ended.name} ended with ${ended.child?.exitReason}.${logOf(ended)}`);
       if (performance.now() > endMs)
-        throw new Error(`${failure} after ${WAIT_TIMEOUT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
+        throw new Error(`${failure} after ${CLUSTER_POLLING_TIMEOUT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
       if (await isDone())
         return;
     }

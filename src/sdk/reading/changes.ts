@@ -1,6 +1,11 @@
 /** Implements `watch` and `history`, which yield changes with decoded values. */
-import { defined } from "../../base/assert.ts";
-import { integerArgument, rangeArgument, requireKnownOptions, requireType } from "../arguments.ts";
+import { requireDefined } from "../../base/assert.ts";
+import {
+  parseIntegerArgument,
+  parseRangeArgument,
+  rejectUnknownOptions,
+  requireTypeIfDefined,
+} from "../arguments.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
 import { abortableGenerator } from "../abortable-generator.ts";
 import { KvError } from "../../client-core/errors.ts";
@@ -23,10 +28,10 @@ export function watch<Value>(
   codec: Codec<Value, never>,
   closing: AbortSignal,
 ): AsyncGenerator<WatchEvent<Value>> {
-  requireKnownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
-  requireType(options.previous, "boolean", "previous");
-  requireType(options.onInvalid, "function", "onInvalid");
-  const range = rangeArgument(options);
+  rejectUnknownOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
+  requireTypeIfDefined(options.previous, "boolean", "previous");
+  requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
+  const range = parseRangeArgument(options);
   return abortableGenerator(
     options.signal,
     (signal) =>
@@ -83,8 +88,8 @@ export function history<Value>(
   options: Keys & ChangesOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<PastChange<Value>> {
-  requireKnownOptions(options, "key", "prefix", "fromRevision", "onInvalid");
-  requireType(options.onInvalid, "function", "onInvalid");
+  rejectUnknownOptions(options, "key", "prefix", "fromRevision", "onInvalid");
+  requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
   return abortableGenerator(options.signal, (signal) =>
     pastChanges(connection, { ...options, signal }, codec),
   );
@@ -99,23 +104,30 @@ async function* pastChanges<Value>(
   options: Keys & ChangesOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<PastChange<Value>> {
-  const { key: start, range_end: rangeEnd } = rangeArgument(options);
+  const { key: start, range_end: rangeEnd } = parseRangeArgument(options);
   const request = {
     key: start,
     rangeEnd,
-    firstRevision: integerArgument(options.fromRevision, "fromRevision"),
+    firstRevision: parseIntegerArgument(options.fromRevision, "fromRevision"),
     withValues: true,
   };
 
   let cursor = "";
   do {
-    const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.newBudget(options));
+    const page = await connection.read(
+      RPCS.changes,
+      { ...request, cursor },
+      connection.newTimeBudget(options),
+    );
     // Detect whether the cluster behind a frontend has been replaced. A history page carries no cluster id, so make an
     // extra call whose response does.
-    await connection.read(RPCS.members, {}, connection.newBudget(options));
+    await connection.read(RPCS.members, {}, connection.newTimeBudget(options));
     if (page.partial) throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {
-      const { value, revision, createRevision, version, lease } = defined(current, "a change has a version");
+      const { value, revision, createRevision, version, lease } = requireDefined(
+        current,
+        "a change has a version",
+      );
       const kv = {
         key,
         value,

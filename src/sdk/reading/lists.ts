@@ -1,15 +1,15 @@
 /** Lists and counts the keys with a prefix. */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import {
-  bytesArgument,
-  integerArgument,
+  parseBytesArgument,
+  parseIntegerArgument,
   keyAfter,
-  rangeArgument,
-  requireKnownOptions,
-  requireType,
+  parseRangeArgument,
+  rejectUnknownOptions,
+  requireTypeIfDefined,
   type Range,
 } from "../arguments.ts";
-import { abortError, withinBudget } from "../../client-core/budget.ts";
+import { abortError, raceAgainstDeadline } from "../../client-core/budget.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
 import { abortableGenerator } from "../abortable-generator.ts";
 import { hasCode } from "../../client-core/errors.ts";
@@ -27,15 +27,15 @@ export function listEntries<Value>(
   options: ListOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): Listing<Value> {
-  requireKnownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
-  requireType(options.onInvalid, "function", "onInvalid");
+  rejectUnknownOptions(options, ...LIST_OPTION_NAMES, "onInvalid");
+  requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
   return paginatedListing(connection, firstPageRequest(options), options, (kv) =>
     skipIfInvalidValue(decodeKeyValue(kv, codec), options),
   );
 }
 
 export function listKeyNames(connection: FailoverConnection, options: ListOptions): KeyListing {
-  requireKnownOptions(options, ...LIST_OPTION_NAMES);
+  rejectUnknownOptions(options, ...LIST_OPTION_NAMES);
   return paginatedListing(
     connection,
     { ...firstPageRequest(options), keys_only: true },
@@ -45,25 +45,25 @@ export function listKeyNames(connection: FailoverConnection, options: ListOption
 }
 
 export async function count(connection: FailoverConnection, options: ListOptions): Promise<number> {
-  requireKnownOptions(options, "prefix", "revision");
+  rejectUnknownOptions(options, "prefix", "revision");
   const request = {
-    ...rangeArgument(options),
-    revision: integerArgument(options.revision, "revision"),
+    ...parseRangeArgument(options),
+    revision: parseIntegerArgument(options.revision, "revision"),
     count_only: true,
   };
-  return Number((await connection.read(RPCS.range, request, connection.newBudget(options))).count);
+  return Number((await connection.read(RPCS.range, request, connection.newTimeBudget(options))).count);
 }
 
 function firstPageRequest(options: ListOptions): PageRequest {
   const { start, reverse = false } = options;
-  requireType(reverse, "boolean", "reverse");
-  const all = rangeArgument(options);
-  const range = start === undefined ? all : rangeStartingAt(all, bytesArgument(start, "start"), reverse);
+  requireTypeIfDefined(reverse, "boolean", "reverse");
+  const all = parseRangeArgument(options);
+  const range = start === undefined ? all : rangeStartingAt(all, parseBytesArgument(start, "start"), reverse);
   return {
     // An empty range still needs a request, to learn the list's revision.
     ...(range ?? { key: all.key, count_only: true }),
-    limit: Math.min(FIRST_PAGE_KEY_LIMIT, integerArgument(options.limit, "limit") || Infinity),
-    revision: integerArgument(options.revision, "revision"),
+    limit: Math.min(FIRST_PAGE_KEY_LIMIT, parseIntegerArgument(options.limit, "limit") || Infinity),
+    revision: parseIntegerArgument(options.revision, "revision"),
     sort_order: reverse ? "DESCEND" : undefined,
   };
 }
@@ -92,14 +92,14 @@ function paginatedListing<Item>(
   let reading: Promise<Page> | undefined;
 
   async function firstPage(given: AbortSignal | undefined): Promise<Page> {
-    const { signal } = connection.newBudget({ signal: given });
+    const { signal } = connection.newTimeBudget({ signal: given });
     for (;;) {
       if (first !== undefined) return first;
       if (signal?.aborted === true) throw abortError(signal);
       reading ??= readPage(connection, request, { timeoutMs, signal })
         .then((page) => (first = page))
         .finally(() => (reading = undefined));
-      await withinBudget(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
+      await raceAgainstDeadline(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
         // The shared read may have been aborted by another iterator. The loop then starts it again.
         if (!hasCode(error, "aborted")) throw error;
       });

@@ -9,10 +9,10 @@
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
 import {
-  integerArgument,
-  rangeArgument,
-  requireKnownOptions,
-  requireType,
+  parseIntegerArgument,
+  parseRangeArgument,
+  rejectUnknownOptions,
+  requireTypeIfDefined,
   type Range,
 } from "../arguments.ts";
 import {
@@ -21,7 +21,7 @@ import {
   timeLeftMs,
   onAbort,
   sleep,
-  withinBudget,
+  raceAgainstDeadline,
   type TimeBudget,
 } from "../../client-core/budget.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
@@ -41,15 +41,15 @@ const FRESHNESS_POLL_MS = 1000;
  */
 const MAX_STALENESS_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
-const RESTART_DELAY_MS = 100;
+const DELAY_BEFORE_RESYNC_MS = 100;
 const PROGRESS_REQUEST_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_INITIAL_LIST_ATTEMPTS = 10;
 /**
- * `#advanceIfScanUnchanged` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
+ * `#advanceRevisionIfKeysUnchanged` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
  * scan's duration.
  */
-const PAUSE_TO_SCAN_TIME_RATIO = 10;
+const PAUSE_MS_PER_MS_OF_SCAN = 10;
 
 /**
  * A timestamp from both the monotonic clock and the wall clock. Neither suffices alone: the monotonic clock stops
@@ -60,10 +60,10 @@ interface DualClockTime {
   readonly wallMs: number;
 }
 
-const NEVER: DualClockTime = { monotonicMs: -Infinity, wallMs: -Infinity };
+const INFINITELY_LONG_AGO: DualClockTime = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 /** The entries from one listing of the keys, updated by the watch that follows it. */
-interface StagedReplica<Value> {
+interface StagedCache<Value> {
   readonly replica: MirrorEntries<Value>;
   /** The last revision whose changes are all staged in `replica`. */
   revision: number;
@@ -76,12 +76,12 @@ export class LiveMirror<Value> implements Mirror<Value> {
   readonly #codec: Codec<Value, never>;
   readonly #onInvalid: MirrorOptions["onInvalid"];
   readonly #stopController: AbortController;
-  #clusterSessionController: AbortController;
-  readonly #timeoutMs: number | undefined;
+  #currentSyncController: AbortController;
+  readonly #callTimeoutMs: number | undefined;
   readonly #listeners = new Set<() => unknown>();
   /** Callbacks that wake the pending calls of `reach`. */
   readonly #revisionWaiters = new Set<() => void>();
-  #replica: MirrorEntries<Value>;
+  #cache: MirrorEntries<Value>;
   #revision = 0;
   /**
    * The revision reached in the current cluster. It equals `#revision`, but is 0 after a restore until the keys are
@@ -91,23 +91,23 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #error: KvError | undefined;
   #watch: ResumingWatch | null = null;
   /** The map has every write that was acknowledged before this moment. */
-  #lastKnownFreshAt = NEVER;
+  #lastKnownFreshAt = INFINITELY_LONG_AGO;
   #stalenessTimer: ReturnType<typeof setTimeout> | undefined;
   /** The status that the listeners were last notified of. */
   #lastNotifiedStatus: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
-  #isRequestingProgress = false;
-  #nextKeyScanAtMs = 0;
+  #isRequestingWatchProgress = false;
+  #nextScanForChangesAtMs = 0;
 
   private constructor(connection: FailoverConnection, options: MirrorOptions, codec: Codec<Value, never>) {
     this.#connection = connection;
-    this.#range = rangeArgument(options);
+    this.#range = parseRangeArgument(options);
     this.#labelForWarnings = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
-    this.#replica = this.#newReplica();
+    this.#cache = this.#newCache();
     this.#stopController = linkedAbortController(connection.closed);
-    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
-    this.#timeoutMs = options.timeoutMs;
+    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
+    this.#callTimeoutMs = options.timeoutMs;
     onAbort(this.#stopController.signal, () => {
       clearTimeout(this.#stalenessTimer);
       this.#notifyListeners();
@@ -121,9 +121,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
     options: MirrorOptions,
     codec: Codec<Value, never>,
   ): Promise<Mirror<Value>> {
-    requireKnownOptions(options, "prefix", "onInvalid");
-    requireType(options.onInvalid, "function", "onInvalid");
-    const { signal } = connection.newBudget(options);
+    rejectUnknownOptions(options, "prefix", "onInvalid");
+    requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
+    const { signal } = connection.newTimeBudget(options);
     const mirror = new LiveMirror(connection, options, codec);
     const stop = mirror.#stopController;
     const forget = onAbort(signal, () => {
@@ -150,34 +150,34 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   get isInTouch(): boolean {
     return (
-      !this.#clusterSessionController.signal.aborted &&
+      !this.#currentSyncController.signal.aborted &&
       this.#error === undefined &&
       ageMs(this.#lastKnownFreshAt) < MAX_STALENESS_MS
     );
   }
 
   get size(): number {
-    return this.#replica.entries.size;
+    return this.#cache.entries.size;
   }
 
   get(key: string): Value | undefined {
-    return this.#replica.entries.get(key);
+    return this.#cache.entries.get(key);
   }
 
   has(key: string): boolean {
-    return this.#replica.entries.has(key);
+    return this.#cache.entries.has(key);
   }
 
   keys(): MapIterator<string> {
-    return this.#replica.entries.keys();
+    return this.#cache.entries.keys();
   }
 
   values(): MapIterator<Value> {
-    return this.#replica.entries.values();
+    return this.#cache.entries.values();
   }
 
   entries(): MapIterator<[string, Value]> {
-    return this.#replica.entries.entries();
+    return this.#cache.entries.entries();
   }
 
   [Symbol.iterator](): MapIterator<[string, Value]> {
@@ -193,7 +193,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   [Symbol.for("nodejs.util.inspect.custom")](): object {
-    return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#replica.entries };
+    return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#cache.entries };
   }
 
   onChange(listener: () => unknown): () => void {
@@ -204,10 +204,10 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   async reach(revision: number, options: CallOptions = {}): Promise<void> {
-    requireKnownOptions(options);
-    if (integerArgument(revision, "revision") === 0) throw invalidArgument("reach needs a revision");
-    const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
-    await this.#catchUpTo(revision, this.#connection.newBudget({ ...options, timeoutMs }));
+    rejectUnknownOptions(options);
+    if (parseIntegerArgument(revision, "revision") === 0) throw invalidArgument("reach needs a revision");
+    const timeoutMs = options.timeoutMs ?? this.#callTimeoutMs;
+    await this.#catchUpTo(revision, this.#connection.newTimeBudget({ ...options, timeoutMs }));
   }
 
   readonly close = async (): Promise<void> =>
@@ -219,19 +219,19 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   /** The options of the mirror's own calls. */
   get #callOptions(): CallOptions {
-    return { timeoutMs: this.#timeoutMs, signal: this.#clusterSessionController.signal };
+    return { timeoutMs: this.#callTimeoutMs, signal: this.#currentSyncController.signal };
   }
 
   #isStopped(): boolean {
     return this.#stopController.signal.aborted;
   }
 
-  #newReplica(): MirrorEntries<Value> {
+  #newCache(): MirrorEntries<Value> {
     return new MirrorEntries(this.#codec, (error) => void callAndWarnOnError(() => this.#onInvalid?.(error)));
   }
 
   async #start(): Promise<void> {
-    let source: StagedReplica<Value> | undefined;
+    let source: StagedCache<Value> | undefined;
     for (let lists = 1; source === undefined; lists++)
       source = await this.#loadAllKeys().catch((error: unknown) => {
         if (hasCode(error, "compacted") && lists < MAX_INITIAL_LIST_ATTEMPTS) return undefined;
@@ -239,36 +239,36 @@ export class LiveMirror<Value> implements Mirror<Value> {
       });
     if (this.#isStopped()) throw abortError(this.#stopController.signal);
     if (this.#error !== undefined) throw this.#error;
-    void this.#runClusterSessions(source);
+    void this.#syncAcrossClusterChanges(source);
   }
 
-  async #runClusterSessions(first: StagedReplica<Value>): Promise<void> {
-    for (let source: StagedReplica<Value> | null = first; !this.#isStopped(); source = null) {
-      const session = this.#clusterSessionController;
+  async #syncAcrossClusterChanges(first: StagedCache<Value>): Promise<void> {
+    for (let source: StagedCache<Value> | null = first; !this.#isStopped(); source = null) {
+      const session = this.#currentSyncController;
       const fail = (error: KvError): void => this.#fail(error, session);
       const forget = onAbort(this.#connection.clusterReplacedSignal, () => session.abort());
-      await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollFreshness().catch(fail)]);
+      await Promise.all([this.#runWatchLoop(source).catch(fail), this.#pollStoreRevision().catch(fail)]);
       forget();
-      if (!this.#isStopped()) await this.#startNewClusterSession();
+      if (!this.#isStopped()) await this.#resetForNewCluster();
     }
   }
 
-  async #startNewClusterSession(): Promise<void> {
+  async #resetForNewCluster(): Promise<void> {
     if (this.#revisionInCurrentCluster > 0)
       warn(`${this.#labelForWarnings} starts over, because a restored or different cluster has answered`);
-    this.#clusterSessionController = linkedAbortController(this.#stopController.signal);
+    this.#currentSyncController = linkedAbortController(this.#stopController.signal);
     this.#watch = null;
     this.#revisionInCurrentCluster = 0;
-    this.#lastKnownFreshAt = NEVER;
+    this.#lastKnownFreshAt = INFINITELY_LONG_AGO;
     this.#notifyListeners();
-    await sleep(RESTART_DELAY_MS * (0.5 + Math.random()), this.#callOptions);
-    this.#connection = this.#connection.latestConnection;
+    await sleep(DELAY_BEFORE_RESYNC_MS * (0.5 + Math.random()), this.#callOptions);
+    this.#connection = this.#connection.latestClusterConnection;
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */
-  async #loadAllKeys(): Promise<StagedReplica<Value>> {
+  async #loadAllKeys(): Promise<StagedCache<Value>> {
     const began = now();
-    const source = { replica: this.#newReplica(), revision: 0 };
+    const source = { replica: this.#newCache(), revision: 0 };
     const least = this.#revisionInCurrentCluster;
     let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEY_LIMIT, revision: 0 };
     while (request !== null) {
@@ -279,13 +279,13 @@ export class LiveMirror<Value> implements Mirror<Value> {
       source.revision = page.revision;
       request = page.nextPageRequest;
     }
-    this.#publish(source);
+    this.#publishStagedChanges(source);
     if (this.#error === undefined) this.#markFreshAt(began);
     return source;
   }
 
-  async #runWatchLoop(source: StagedReplica<Value> | null): Promise<void> {
-    for (let failures = 0; !this.#clusterSessionController.signal.aborted; failures++) {
+  async #runWatchLoop(source: StagedCache<Value> | null): Promise<void> {
+    for (let failures = 0; !this.#currentSyncController.signal.aborted; failures++) {
       try {
         source ??= await this.#loadAllKeys();
         this.#watch = new ResumingWatch(this.#connection, this.#range, {
@@ -295,7 +295,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
         for await (const { revision, events } of this.#watch.eventsByRevision()) {
           await source.replica.stage(events.map(({ kv }) => kv));
           source.revision = revision;
-          this.#publish(source);
+          this.#publishStagedChanges(source);
           failures = 0;
         }
       } catch (error) {
@@ -311,28 +311,28 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * Makes the staged changes visible to readers. If a value is invalid and there is no `onInvalid` handler, readers
    * keep seeing the last fully valid revision.
    */
-  #publish({ replica, revision }: StagedReplica<Value>): void {
-    // Never go back to an older revision. `#advanceIfScanUnchanged` can move the mirror ahead of the watch, which may
+  #publishStagedChanges({ replica, revision }: StagedCache<Value>): void {
+    // Never go back to an older revision. `#advanceRevisionIfKeysUnchanged` can move the mirror ahead of the watch, which may
     // then still deliver older events for keys that were created and deleted again.
-    if (this.#clusterSessionController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
+    if (this.#currentSyncController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
     this.#setError(
-      this.#onInvalid === undefined ? replica.decodeErrorsByKey.values().next().value : undefined,
+      this.#onInvalid === undefined ? replica.decodingErrorsByKey.values().next().value : undefined,
     );
     if (this.#error !== undefined) return this.#notifyListeners();
-    const hasChanges = replica.applyStagedChanges() || replica !== this.#replica;
-    this.#replica = replica;
+    const hasChanges = replica.applyStagedChanges() || replica !== this.#cache;
+    this.#cache = replica;
     this.#revisionInCurrentCluster = revision;
     this.#revision = revision;
     this.#notifyListeners(hasChanges);
   }
 
-  async #pollFreshness(): Promise<void> {
+  async #pollStoreRevision(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#lastKnownFreshAt; !this.#clusterSessionController.signal.aborted;) {
+    for (let began = this.#lastKnownFreshAt; !this.#currentSyncController.signal.aborted;) {
       await sleep(FRESHNESS_POLL_MS - ageMs(began), this.#callOptions);
       began = now();
       const least = this.#revisionInCurrentCluster;
-      const budget = this.#connection.newBudget(this.#callOptions);
+      const budget = this.#connection.newTimeBudget(this.#callOptions);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false) continue;
       if (responseRevision(response) < least) throw clusterChanged();
@@ -349,17 +349,17 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #resetStalenessTimer(): void {
     clearTimeout(this.#stalenessTimer);
     const remainingMs = MAX_STALENESS_MS - ageMs(this.#lastKnownFreshAt);
-    if (remainingMs > 0 && !this.#clusterSessionController.signal.aborted)
+    if (remainingMs > 0 && !this.#currentSyncController.signal.aborted)
       this.#stalenessTimer = setTimeout(() => this.#resetStalenessTimer(), remainingMs + 1);
     this.#notifyListeners();
   }
 
   async #catchUpTo(revision: number, budget: TimeBudget): Promise<void> {
-    const session = this.#clusterSessionController;
+    const session = this.#currentSyncController;
     let movedMs = performance.now();
     for (
       let waits = 1;
-      this.#revisionInCurrentCluster < revision || session !== this.#clusterSessionController;
+      this.#revisionInCurrentCluster < revision || session !== this.#currentSyncController;
       waits++
     ) {
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
@@ -389,11 +389,10 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async #waitForRevision(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
-      if (this.#revisionInCurrentCluster >= revision || this.#clusterSessionController.signal.aborted)
-        wake?.();
+      if (this.#revisionInCurrentCluster >= revision || this.#currentSyncController.signal.aborted) wake?.();
     };
     this.#revisionWaiters.add(waiter);
-    await withinBudget(new Promise<void>((resolve) => (wake = resolve)), budget);
+    await raceAgainstDeadline(new Promise<void>((resolve) => (wake = resolve)), budget);
     this.#revisionWaiters.delete(waiter);
   }
 
@@ -403,35 +402,35 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * overdue.
    */
   async #askForProgress(isOverdue: boolean): Promise<void> {
-    if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined) return;
-    const session = this.#clusterSessionController;
-    this.#isRequestingProgress = true;
+    if (this.#isRequestingWatchProgress || this.#watch === null || this.#error !== undefined) return;
+    const session = this.#currentSyncController;
+    this.#isRequestingWatchProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
-      const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextKeyScanAtMs)
-        await this.#advanceIfScanUnchanged().catch(falseIfTransient);
+      const needsScan = this.#connection.currentEndpoint?.isRaftKv === false && (!isAsked || isOverdue);
+      if (needsScan && performance.now() >= this.#nextScanForChangesAtMs)
+        await this.#advanceRevisionIfKeysUnchanged().catch(falseIfTransient);
       await sleep(PROGRESS_REQUEST_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error as KvError, session);
     }
-    this.#isRequestingProgress = false;
+    this.#isRequestingWatchProgress = false;
   }
 
   /** Advances the map to the store's revision without the watch, if a range read shows that no key was changed or deleted. */
-  async #advanceIfScanUnchanged(): Promise<void> {
+  async #advanceRevisionIfKeysUnchanged(): Promise<void> {
     const before = this.#revisionInCurrentCluster;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(
       RPCS.range,
       request,
-      this.#connection.newBudget(this.#callOptions),
+      this.#connection.newTimeBudget(this.#callOptions),
     );
-    const pauseMs = (performance.now() - startMs) * PAUSE_TO_SCAN_TIME_RATIO;
+    const pauseMs = (performance.now() - startMs) * PAUSE_MS_PER_MS_OF_SCAN;
     // The pause is capped, because the scan's duration may include an outage.
-    this.#nextKeyScanAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
-    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.totalKeyCount;
+    this.#nextScanForChangesAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#cache.totalKeyCount;
     if (
       !isUnchanged ||
       this.#revisionInCurrentCluster !== before ||

@@ -3,7 +3,7 @@
  * not run out of time.
  */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { keyAfter, type Range } from "../arguments.ts";
 import { timeLeftMs } from "../../client-core/budget.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
@@ -21,7 +21,7 @@ const MAX_PAGE_GROWTH_FACTOR = 4;
 const MAX_PAGE_BYTES = 2 * 1024 * 1024;
 /** Pages do not shrink below this size, because the round trip then dominates their duration. */
 const MIN_PAGE_BYTES = 64 * 1024;
-const TIMEOUT_FRACTION_PER_PAGE = 1 / 4;
+const FRACTION_OF_TIME_LEFT_PER_PAGE = 1 / 4;
 
 export interface PageRequest extends Range {
   readonly limit: number;
@@ -44,14 +44,14 @@ export async function readPage(
   request: PageRequest,
   options: CallOptions,
 ): Promise<Page> {
-  const { endpoint } = connection;
-  const budget = connection.newBudget(options);
-  const wantedMs = timeLeftMs(budget) * TIMEOUT_FRACTION_PER_PAGE;
+  const { currentEndpoint } = connection;
+  const budget = connection.newTimeBudget(options);
+  const wantedMs = timeLeftMs(budget) * FRACTION_OF_TIME_LEFT_PER_PAGE;
   const startMs = performance.now();
   const response = await connection.read(RPCS.range, request, budget).catch((error: unknown) => {
     // If the read timed out although the connection still works, the page may have been too large. It is retried with
     // one key.
-    const isConnected = endpoint !== null && endpoint === connection.endpoint;
+    const isConnected = currentEndpoint !== null && currentEndpoint === connection.currentEndpoint;
     if (hasCode(error, "unavailable") && isConnected && request.limit > 1) return null;
     throw error;
   });
@@ -59,7 +59,7 @@ export async function readPage(
   const { kvs, more } = response;
   const revision = request.revision || responseRevision(response);
   if (!more) return { kvs, revision, nextPageRequest: null };
-  const { key } = defined(kvs.at(-1), "a page has keys");
+  const { key } = requireDefined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
   const limit = nextPageKeyLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
   return { kvs, revision, nextPageRequest: { ...request, ...rest, revision, limit } };

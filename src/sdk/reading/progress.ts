@@ -5,13 +5,13 @@ import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
-const hasReliableProgressByEndpoint = new WeakMap<Endpoint, boolean>();
+const progressReliabilityByEndpoint = new WeakMap<Endpoint, boolean>();
 
 /**
  * Returns whether this etcd version sends a progress notification only after the events that it covers. That holds from
  * 3.5.13 on.
  */
-export function sendsProgressAfterEvents(version: string): boolean {
+export function etcdSendsProgressAfterEvents(version: string): boolean {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || (major === 3 && (minor > 5 || (minor === 5 && patch >= 13)));
 }
@@ -23,15 +23,15 @@ export async function hasReliableProgressNotify(
   options: CallOptions,
 ): Promise<boolean> {
   if (endpoint.isRaftKv) return true;
-  if (!hasReliableProgressByEndpoint.has(endpoint)) {
-    const verdict = await connection.read(RPCS.status, {}, connection.newBudget(options)).then(
-      ({ version }) => sendsProgressAfterEvents(version),
+  if (!progressReliabilityByEndpoint.has(endpoint)) {
+    const verdict = await connection.read(RPCS.status, {}, connection.newTimeBudget(options)).then(
+      ({ version }) => etcdSendsProgressAfterEvents(version),
       // "permission denied" shows that etcd is new enough, because only releases after 3.5.13 require a permission for
       // Status.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
-    if (verdict !== undefined && connection.endpoint === endpoint)
-      hasReliableProgressByEndpoint.set(endpoint, verdict);
+    if (verdict !== undefined && connection.currentEndpoint === endpoint)
+      progressReliabilityByEndpoint.set(endpoint, verdict);
   }
-  return hasReliableProgressByEndpoint.get(endpoint) === true;
+  return progressReliabilityByEndpoint.get(endpoint) === true;
 }

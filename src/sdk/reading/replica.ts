@@ -9,7 +9,7 @@ const STAGED_DELETION = Symbol("absent");
 export class MirrorEntries<Value> {
   readonly entries = new Map<string, Value>();
   /** The keys whose latest value is not valid. */
-  readonly decodeErrorsByKey = new Map<string, KvError>();
+  readonly decodingErrorsByKey = new Map<string, KvError>();
   /** The number of mirrored keys at the published revision, including keys with invalid values. */
   totalKeyCount = 0;
   readonly #stagedChanges = new Map<string, Value | typeof STAGED_DELETION>();
@@ -27,10 +27,10 @@ export class MirrorEntries<Value> {
       let value: Value | typeof STAGED_DELETION = STAGED_DELETION;
       try {
         if (kv.version > 0n) value = await this.#codec.decode(kv.value);
-        this.decodeErrorsByKey.delete(key);
+        this.decodingErrorsByKey.delete(key);
       } catch (cause) {
         const error = invalidValue(kv, cause);
-        this.decodeErrorsByKey.set(key, error);
+        this.decodingErrorsByKey.set(key, error);
         this.#onInvalid(error);
       }
       // If readers never saw the deleted key, just drop its staged change. Otherwise the deletions of short-lived keys
@@ -47,7 +47,7 @@ export class MirrorEntries<Value> {
       if (value === STAGED_DELETION) this.entries.delete(key);
       else this.entries.set(key, value);
     this.#stagedChanges.clear();
-    this.totalKeyCount = this.entries.size + this.decodeErrorsByKey.size;
+    this.totalKeyCount = this.entries.size + this.decodingErrorsByKey.size;
     return hasChanges;
   }
 }

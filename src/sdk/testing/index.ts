@@ -12,7 +12,7 @@ import {
 import { Sandbox } from "./sandbox.ts";
 
 const MAX_MEMBERS = 9;
-const WAIT_TIMEOUT_MS = 60_000;
+const CLUSTER_POLLING_TIMEOUT_MS = 60_000;
 const POLL_INTERVAL_MS = 20;
 
 export interface ClusterOptions {
@@ -191,20 +191,22 @@ class Cluster implements TestCluster {
     if (this.#stopPromise !== null) throw new Error("the cluster is stopped");
   }
 
-  /** Polls `isDone`. Rejects if one of the `needed` members ends, or after WAIT_TIMEOUT_MS. */
+  /** Polls `isDone`. Rejects if one of the `needed` members ends, or after CLUSTER_POLLING_TIMEOUT_MS. */
   async #pollUntil(
     failure: string,
     needed: readonly TestMember[],
     isDone: () => Promise<boolean>,
   ): Promise<void> {
     const logOf = ({ name }: TestMember): string => `\nThe log of ${name}:\n${this.#sandbox.logTail(name)}`;
-    for (const endMs = performance.now() + WAIT_TIMEOUT_MS; ; await sleep(POLL_INTERVAL_MS)) {
+    for (const endMs = performance.now() + CLUSTER_POLLING_TIMEOUT_MS; ; await sleep(POLL_INTERVAL_MS)) {
       this.#checkNotStopped();
       const ended = needed.find(({ child }) => child?.exitReason !== null);
       if (ended !== undefined)
         throw new Error(`${ended.name} ended with ${ended.child?.exitReason}.${logOf(ended)}`);
       if (performance.now() > endMs)
-        throw new Error(`${failure} after ${WAIT_TIMEOUT_MS / 1000} s.${this.#members.map(logOf).join("")}`);
+        throw new Error(
+          `${failure} after ${CLUSTER_POLLING_TIMEOUT_MS / 1000} s.${this.#members.map(logOf).join("")}`,
+        );
       if (await isDone()) return;
     }
   }

@@ -9,7 +9,7 @@ export const HOST = "127.0.0.1";
 /** The port range lies below the ephemeral ports of Linux and macOS, so the system never hands out these ports by itself. */
 const LOWEST_PORT = 12_000;
 const HIGHEST_PORT = 31_000;
-const MAX_RESERVE_ATTEMPTS = 200;
+const MAX_PORT_RESERVATION_ATTEMPTS = 200;
 
 export interface ReservedPort {
   readonly port: number;
@@ -35,7 +35,7 @@ export async function reservePort(): Promise<ReservedPort> {
       return { port, release: () => void socket.close() };
     } catch (cause) {
       socket.close();
-      if (attempt === MAX_RESERVE_ATTEMPTS)
+      if (attempt === MAX_PORT_RESERVATION_ATTEMPTS)
         throw new Error(`no free port on ${HOST}: ${String(cause)}`, { cause });
     }
   }

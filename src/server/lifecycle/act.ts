@@ -3,73 +3,79 @@
  * and implemented in steps/.
  */
 import type { Handlers } from "../../api/rpc-server.ts";
-import { defined, unreachable } from "../../base/assert.ts";
+import { requireDefined, unreachable } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { ADVISED_REVISION_BUMP } from "../../health/advice.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
+import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { listServers } from "../../engine/storage/server-files.ts";
+import { listServerIdsOnDisk } from "../../engine/storage/server-files.ts";
 import { markPlaceholderDbNeeded } from "../../etcd-files/member-directory.ts";
 import { callMemberOnce } from "../../net/probe.ts";
-import type { PendingEtcdConversion, MemberOptions } from "../options.ts";
+import type { PendingEtcdConversion, ServerOptionsWithoutId } from "../options.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { ForcedStartMarker } from "./facts/force-mark.ts";
 import { writeMembershipRecord, setMemberFilesAside } from "./facts/own-files.ts";
 import { readLocalState } from "./facts/read-local.ts";
-import { type Facts, requireOwnFiles } from "./model/facts.ts";
+import { type StartupFacts, requireOwnFiles } from "./model/facts.ts";
 import {
   type BootstrapStep,
-  EMPTY_ORIGIN,
+  NO_CLUSTER_TOKEN_OR_BACKUP,
   type JoinStep,
-  type ClusterOrigin,
+  type ClusterTokenAndBackup,
   type RejoinStep,
-  asAutomaticIntent,
+  asAutoJoinIntent,
   prefersExistingCluster,
 } from "./model/intent.ts";
 import type { RecoveryOrder } from "./model/order.ts";
 import { isActiveMembership } from "./model/own-peer-state.ts";
 import type { NamedPeer } from "./model/platform.ts";
-import type { Action } from "./model/step.ts";
+import type { StepWithSideEffects } from "./model/step.ts";
 import { type StartingMember, bootstrapMemberId } from "./starting-member.ts";
 import { bootstrap } from "./steps/bootstrap.ts";
-import { convert } from "./steps/conversion.ts";
-import { announceForce } from "./steps/force-notice.ts";
-import { type ForceAnnouncer, forceClusterForRecovery, forceNewCluster } from "./steps/forcing.ts";
+import { convertEtcdDirectory } from "./steps/conversion.ts";
+import { announceForcedStart } from "./steps/force-notice.ts";
+import {
+  type ForcedStartAnnouncer,
+  forceNewClusterForRecoveryOrder,
+  forceNewCluster,
+} from "./steps/forcing.ts";
 import { bootstrapAlone, registerClusterOnPlatform } from "./steps/platform-bootstrap.ts";
 import { join } from "./steps/joining.ts";
 import { persistDecision } from "./steps/marking.ts";
-import { type NewServer, checkDiskIsWritable } from "./steps/new-server.ts";
+import { type MemberSetupContext, checkDiskIsWritable } from "./steps/new-server.ts";
 import { refuseStart } from "./steps/refusing.ts";
 import { rejoin } from "./steps/rejoin.ts";
-import { RestoreReceiver } from "./steps/restore-transfer.ts";
+import { BackupUploadReceiver } from "./steps/restore-transfer.ts";
 import { openBackup } from "./steps/restoring.ts";
 
 const ADD_LEARNER_TIMEOUT_MS = 10_000;
 /** The delay before a failed recovery order is retried. It is long because an attempt may read all data. */
 const RECOVERY_ORDER_RETRY_MS = 15_000;
 
-export class StepRunner {
+export class StartupStepRunner {
   readonly #member: StartingMember;
-  readonly #options: MemberOptions;
-  readonly #backupReceiver: RestoreReceiver;
+  readonly #options: ServerOptionsWithoutId;
+  readonly #backupReceiver: BackupUploadReceiver;
   #failedRecoveryOrder: { readonly text: string; readonly error: RaftKvError; readonly atMs: number } | null =
     null;
 
   constructor(member: StartingMember) {
     this.#member = member;
     this.#options = member.options;
-    this.#backupReceiver = new RestoreReceiver(
+    this.#backupReceiver = new BackupUploadReceiver(
       member.options.system.createFileSystem(),
       member.options.stateDirectory,
     );
   }
 
   /** Carries out a step. Rejects with RaftKvError, or with UsageError if the flags are wrong. */
-  async run(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
+  async run(step: Exclude<StepWithSideEffects, BootstrapStep>, facts: StartupFacts): Promise<void> {
     const { stop } = this.#options;
     switch (step.kind) {
       case "convert":
-        return this.#convertEtcdFiles(defined(this.#options.conversion, "the directory has files of etcd"));
+        return this.#convertEtcdFiles(
+          requireDefined(this.#options.pendingEtcdConversion, "the directory has files of etcd"),
+        );
       case "join":
         return this.#join(step, stop);
       case "rejoin":
@@ -80,8 +86,8 @@ export class StepRunner {
         return this.#bootstrapAlone(step.order, facts);
       case "record":
         return registerClusterOnPlatform(
-          this.#member.stepDependencies(),
-          asAutomaticIntent(facts.intent),
+          this.#member.dependenciesForStartupStep(),
+          asAutoJoinIntent(facts.intent),
           facts,
         );
       case "force":
@@ -91,9 +97,9 @@ export class StepRunner {
       case "giveUp":
       case "fence":
       case "refuseOrder":
-        return persistDecision(this.#member.stepDependencies(), step, facts);
+        return persistDecision(this.#member.dependenciesForStartupStep(), step, facts);
       case "refuse":
-        return refuseStart(this.#member.stepDependencies(), step, facts);
+        return refuseStart(this.#member.dependenciesForStartupStep(), step, facts);
       default:
         return unreachable(step);
     }
@@ -101,7 +107,7 @@ export class StepRunner {
 
   async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
     const calls = prefersExistingCluster(this.#options.intent)
-      ? { handlers: this.#member.clusterDetectionHandlers(), isBootstrapPaused: isHeld }
+      ? { handlers: this.#member.handlersToDetectExistingCluster(), isBootstrapPaused: isHeld }
       : null;
     const calledBy = this.#member.incomingClusterCalls.lastRaftSenderClusterId;
     const { log } = this.#member.getOrCreateComponents(step.id);
@@ -111,7 +117,7 @@ export class StepRunner {
   }
 
   /** Returns the Restore RPC handler, through which a waiting member receives the backup for a recovery order. */
-  restoreRpcHandlers(): Partial<Handlers<"KeyValueStore">> {
+  handlersForRestoreRpc(): Partial<Handlers<"KeyValueStore">> {
     return {
       Restore: async (args, call) => {
         if (!this.#member.getOrCreateComponents().authenticator.isFromServer(call))
@@ -126,17 +132,17 @@ export class StepRunner {
    * Deletes a backup that was uploaded for a recovery order, if the order was withdrawn or the upload was made before
    * this process started.
    */
-  async dropObsoleteBackup(facts: Facts): Promise<void> {
+  async deleteStaleUploadedBackup(facts: StartupFacts): Promise<void> {
     if (facts.survey?.platformState)
-      await this.#backupReceiver.discardBackupUnlessFor(recoveryOrderText(facts));
+      await this.#backupReceiver.discardUnlessForRecoveryOrder(recoveryOrderText(facts));
   }
 
   async #convertEtcdFiles(conversion: PendingEtcdConversion): Promise<void> {
     const { intent, stop, stateDirectory } = this.#options;
-    const server = this.#member.stepDependencies(conversion.serverId);
+    const server = this.#member.dependenciesForStartupStep(conversion.serverId);
     if (intent.kind === "manual" && intent.forceNewCluster !== null)
       await new ForcedStartMarker(server.fs, stateDirectory, server.id).throwIfRefusedBefore();
-    await convert(server, conversion, stop);
+    await convertEtcdDirectory(server, conversion, stop);
     await markPlaceholderDbNeeded(server.fs, stateDirectory);
   }
 
@@ -148,7 +154,7 @@ export class StepRunner {
   async #rejoin(step: RejoinStep): Promise<void> {
     const { intent, hasRestoreFlag } = this.#options;
     const { id, clusterId, members } = step;
-    const isVoter = memberOf(members, id) !== null;
+    const isVoter = findMemberById(members, id) !== null;
     this.#warnOfUnrequestedJoin(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
     await this.#createMemberFiles(id, async (server) => {
       if (intent.kind === "automatic")
@@ -156,7 +162,7 @@ export class StepRunner {
       await rejoin(server, step);
     });
     if (hasRestoreFlag && intent.kind === "manual")
-      this.#member.getOrCreateComponents().incidents.recordIgnoredRestore("flag");
+      this.#member.getOrCreateComponents().incidents.recordRestoreWithoutEffect("flag");
   }
 
   /**
@@ -172,8 +178,8 @@ export class StepRunner {
   }
 
   async #requestToJoinAsLearner(clusterId: string, leader: string): Promise<void> {
-    const { name, url: peerUrl } = asAutomaticIntent(this.#options.intent).self;
-    const server = this.#member.stepDependencies();
+    const { name, url: peerUrl } = asAutoJoinIntent(this.#options.intent).self;
+    const server = this.#member.dependenciesForStartupStep();
     await checkDiskIsWritable(server);
     await fetchSecret(server, leader);
     try {
@@ -194,35 +200,40 @@ export class StepRunner {
     server.log.info("the leader has added this member as a learner", { clusterId });
   }
 
-  async #bootstrapAlone(order: RecoveryOrder | null, facts: Facts): Promise<void> {
-    const intent = asAutomaticIntent(facts.intent);
+  async #bootstrapAlone(order: RecoveryOrder | null, facts: StartupFacts): Promise<void> {
+    const intent = asAutoJoinIntent(facts.intent);
     const { backupPath, revisionBump } = intent.origin;
-    const found = (origin: ClusterOrigin): Promise<void> => {
+    const found = (origin: ClusterTokenAndBackup): Promise<void> => {
       const id = bootstrapMemberId(intent);
       // Pass `#createMemberFiles` as a callback, because it sets the current files aside. That must not happen until
       // `bootstrapAlone` has opened the backup.
-      return bootstrapAlone(this.#member.stepDependencies(id), intent.self, order, origin, (create) =>
-        this.#createMemberFiles(id, create),
+      return bootstrapAlone(
+        this.#member.dependenciesForStartupStep(id),
+        intent.self,
+        order,
+        origin,
+        (create) => this.#createMemberFiles(id, create),
       );
     };
     if (order === null) return found(intent.origin);
     const text = recoveryOrderText(facts);
-    if (order.kind !== "restore") return this.#attemptRecoveryOrder(text, () => found(EMPTY_ORIGIN));
-    if (backupPath === null) await this.#requireBackup(text, intent.self);
+    if (order.kind !== "restore")
+      return this.#attemptRecoveryOrder(text, () => found(NO_CLUSTER_TOKEN_OR_BACKUP));
+    if (backupPath === null) await this.#requireUploadedBackup(text, intent.self);
     const origin = {
       ...intent.origin,
       backupPath: backupPath ?? this.#backupReceiver.backupPath,
       revisionBump: revisionBump || ADVISED_REVISION_BUMP,
     };
     await this.#attemptRecoveryOrder(text, () => found(origin)).finally(() =>
-      this.#backupReceiver.expectBackupFor("").catch(nullIfRaftKvError),
+      this.#backupReceiver.expectBackupForRecoveryOrder("").catch(nullIfRaftKvError),
     );
   }
 
-  async #requireBackup(order: string, { address }: NamedPeer): Promise<void> {
-    this.#throwIfOrderFailedRecently(order);
-    await checkDiskIsWritable(this.#member.stepDependencies());
-    await this.#backupReceiver.expectBackupFor(order);
+  async #requireUploadedBackup(order: string, { address }: NamedPeer): Promise<void> {
+    this.#throwIfRecoveryFailedRecently(order);
+    await checkDiskIsWritable(this.#member.dependenciesForStartupStep());
+    await this.#backupReceiver.expectBackupForRecoveryOrder(order);
     if (this.#backupReceiver.isComplete) return;
     const send = `raftkv snapshot restore ARCHIVE --to ${address} --order ${order} --tls DIRECTORY`;
     throw new RaftKvError(
@@ -231,21 +242,21 @@ export class StepRunner {
     );
   }
 
-  async #forceNewCluster(isCopy: boolean, facts: Facts): Promise<void> {
+  async #forceNewCluster(isCopy: boolean, facts: StartupFacts): Promise<void> {
     const { intent } = facts;
     const { id, condition } = requireOwnFiles(facts);
-    const server = this.#member.stepDependencies(id);
-    const announce: ForceAnnouncer = (former, notice) =>
-      announceForce(server, former, notice, prefersExistingCluster(intent));
+    const server = this.#member.dependenciesForStartupStep(id);
+    const announce: ForcedStartAnnouncer = (former, notice) =>
+      announceForcedStart(server, former, notice, prefersExistingCluster(intent));
     const force = async (): Promise<void> => {
-      this.#member.stopReportingState();
+      this.#member.stopReportingFileStateToPeers();
       if (condition === "retired")
         server.log.warn(
           "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
         );
       if (intent.kind === "automatic")
-        return forceClusterForRecovery(server, intent, isCopy, server.system.randomId(), announce);
-      const { revisionBump } = defined(intent.forceNewCluster, "the operator has asked for a force");
+        return forceNewClusterForRecoveryOrder(server, intent, isCopy, server.system.randomId(), announce);
+      const { revisionBump } = requireDefined(intent.forceNewCluster, "the operator has asked for a force");
       const mark = new ForcedStartMarker(server.fs, server.stateDirectory, id);
       await forceNewCluster(server, mark, revisionBump, server.system.randomId(), announce);
     };
@@ -254,10 +265,10 @@ export class StepRunner {
       : force();
   }
 
-  async #setFilesAside(facts: Facts): Promise<void> {
+  async #setFilesAside(facts: StartupFacts): Promise<void> {
     const own = requireOwnFiles(facts);
-    const server = this.#member.stepDependencies();
-    const { backupPath, archive, revisionBump } = asAutomaticIntent(facts.intent).origin;
+    const server = this.#member.dependenciesForStartupStep();
+    const { backupPath, archive, revisionBump } = asAutoJoinIntent(facts.intent).origin;
     // If a restore is about to replace files that are still in use, first check that the backup is readable.
     if (isActiveMembership(own) && backupPath !== null) {
       await this.#attemptRecoveryOrder(recoveryOrderText(facts), async () => {
@@ -276,16 +287,19 @@ export class StepRunner {
   }
 
   /** Prepares the directory for the files of member `id`, which `create` writes. */
-  async #createMemberFiles(id: MemberId, create: (server: NewServer) => Promise<void>): Promise<void> {
+  async #createMemberFiles(
+    id: MemberId,
+    create: (server: MemberSetupContext) => Promise<void>,
+  ): Promise<void> {
     const { intent, stateDirectory, writesPlaceholderDb } = this.#options;
-    const server = this.#member.stepDependencies(id);
+    const server = this.#member.dependenciesForStartupStep(id);
     const { fs } = server;
-    this.#member.stopReportingState();
+    this.#member.stopReportingFileStateToPeers();
     if (intent.kind === "automatic") {
       // Set aside any files from an interrupted attempt to create this member, because this attempt may use another
       // member id.
       const local = await readLocalState(server, intent);
-      if ((await listServers(fs, stateDirectory)).length > 0)
+      if ((await listServerIdsOnDisk(fs, stateDirectory)).length > 0)
         await setMemberFilesAside(server, local.kind === "files" ? local : null);
       await checkDiskIsWritable(server);
       if (writesPlaceholderDb) await markPlaceholderDbNeeded(fs, stateDirectory);
@@ -299,7 +313,7 @@ export class StepRunner {
   }
 
   async #attemptRecoveryOrder(order: string, act: () => Promise<void>): Promise<void> {
-    this.#throwIfOrderFailedRecently(order);
+    this.#throwIfRecoveryFailedRecently(order);
     try {
       await act();
     } catch (cause) {
@@ -313,13 +327,13 @@ export class StepRunner {
     }
   }
 
-  #throwIfOrderFailedRecently(order: string): void {
+  #throwIfRecoveryFailedRecently(order: string): void {
     const failed = this.#failedRecoveryOrder;
     if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + RECOVERY_ORDER_RETRY_MS)
       throw failed.error;
   }
 }
 
-function recoveryOrderText({ intent, survey }: Facts): string {
-  return survey?.platformState?.recoveryOrderText || asAutomaticIntent(intent).recoveryOrderText;
+function recoveryOrderText({ intent, survey }: StartupFacts): string {
+  return survey?.platformState?.recoveryOrderText || asAutoJoinIntent(intent).recoveryOrderText;
 }

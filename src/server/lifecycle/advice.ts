@@ -2,36 +2,40 @@
  * Turns a startup decision into messages for the operator: why the member waits, which command ends the wait, and which
  * data that command loses.
  */
-import { defined, unreachable } from "../../base/assert.ts";
+import { requireDefined, unreachable } from "../../base/assert.ts";
 import { manualRestoreInstructions } from "../../health/advice.ts";
 import {
   type ArchiveRestoreInstructions,
   type SurvivingLog,
-  survivorOrArchiveAdvice,
+  adviceOnBestRecoverySource,
 } from "../../health/archive-choice.ts";
 import { quotedCommand, offlineBackupCommand } from "../../health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { groupPeersByCluster } from "./model/clusters.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type ReplicaState,
   EMPTY_SURVEY,
   peersWithData,
   ownReplicaState,
 } from "./model/facts.ts";
-import { type AutomaticIntent, asAutomaticIntent } from "./model/intent.ts";
+import { type AutoJoinIntent, asAutoJoinIntent } from "./model/intent.ts";
 import {
   NO_CLUSTER_ID,
-  type ForceRecoveryOrder,
+  type OrderToForceNewCluster,
   type RecoveryOrder,
-  type RecoveryTarget,
+  type RecoveryOrderScope,
   formatRecoveryOrder,
   parseRecoveryOrder,
 } from "./model/order.ts";
 import { isFromOtherInstallation } from "./model/own-peer-state.ts";
 import type { NamedPeer, PlatformState } from "./model/platform.ts";
 import type { RecoveryAdvice, WaitStep } from "./model/step.ts";
-import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownDiskState } from "./model/verdict.ts";
+import {
+  CONSIDERED_LEADERLESS_AFTER_MS,
+  WAIT_FOR_PARTITION_TO_HEAL_MS,
+  isPeerDiskStateUnknown,
+} from "./model/verdict.ts";
 
 /**
  * Returns the log message that says why the member waits, and what the operator should do. `failure` is the error from
@@ -39,7 +43,7 @@ import { LEADERLESS_THRESHOLD_MS, PARTITION_GRACE_MS, hasUnknownDiskState } from
  */
 export function waitingText(
   { waitReason, advice }: WaitStep,
-  facts: Facts,
+  facts: StartupFacts,
   directory: string,
   failure: Error | null,
 ): string {
@@ -49,18 +53,18 @@ export function waitingText(
   const running = groupPeersByCluster(peers)
     .map(({ clusterId }) => clusterId)
     .join(" and ");
-  const meant = platformState?.record?.clusterId ?? running;
+  const meant = platformState?.clusterRecord?.clusterId ?? running;
   const remedy = advice === null ? "" : adviceText(advice, facts);
   switch (waitReason) {
     case "listening":
     case "searching":
       return "it is looking for its cluster";
     case "called":
-      return `cluster ${rememberedFacts.raftSenderClusterId} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
+      return `cluster ${rememberedFacts.idOfClusterThatBlocksBootstrap} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
     case "noPlatform":
       return `the StatefulSet and the record of the cluster cannot be read: ${memberLookupFailure}. Check the API server and the Role of this pod`;
     case "notWanted":
-      return `the wanted size is ${platformState?.wantedSize}, which leaves this member out. It joins when the size rises`;
+      return `the wanted size is ${platformState?.desiredMemberCount}, which leaves this member out. It joins when the size rises`;
     case "notAllEmpty": {
       const others = desiredMembers.filter(({ address }) =>
         peers.some((peer) => peer.address === address && peer.kind !== "empty"),
@@ -75,9 +79,9 @@ export function waitingText(
         `unless it has had this member. Only for a new cluster without data, start ${joinMemberNames(desiredMembers) || "its first members"}`
       );
     case "earlierCluster": {
-      const how = restoreInstructions(asAutomaticIntent(facts.intent), platformState, {
+      const how = restoreInstructions(asAutoJoinIntent(facts.intent), platformState, {
         clusterId: NO_CLUSTER_ID,
-        term: null,
+        lastValidTerm: null,
       });
       const noEffect = advice === null ? "" : ignoredRecoveryOrderText(advice, facts);
       return `${noEffect || "there has been a cluster here before."} ${how}`;
@@ -95,12 +99,12 @@ export function waitingText(
       return (
         `${directory} has files of cluster ${own?.clusterId}, but this is the address of a member of cluster ${meant}. Mount the right ` +
         `volume, or empty this one after ${offlineBackupCommand(directory)}` +
-        (platformState?.record
+        (platformState?.clusterRecord
           ? ". If the record is left from an earlier installation, delete its ConfigMap"
           : "")
       );
     case "namedAsLost":
-      return `the order ${advice?.orderText} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
+      return `the order ${advice?.recoveryOrderText} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
     case "copy":
       return `${directory} is a copy from the installation at ${own?.savedMemberAddresses[0]}, which this member leaves alone. ${remedy}`;
     case "cannotRun": {
@@ -125,32 +129,34 @@ export function abandonedFilesText(standing: "removed" | "replaced" | "outdated"
 }
 
 /** Returns the message for a cluster without a leader; "" if there is nothing to advise. */
-export function leaderlessText(advice: RecoveryAdvice, facts: Facts): string {
+export function leaderlessText(advice: RecoveryAdvice, facts: StartupFacts): string {
   const text = adviceText(advice, facts);
   const cluster = advice.clusterId === NO_CLUSTER_ID ? "an earlier cluster" : `cluster ${advice.clusterId}`;
   return text && `${cluster} has no leader. ${text}`;
 }
 
 /** Returns the recovery advice for the operator, as shown in the log, `raftkv check` and the dashboard; "" if there is none. */
-export function adviceText(advice: RecoveryAdvice, facts: Facts): string {
+export function adviceText(advice: RecoveryAdvice, facts: StartupFacts): string {
   return `${ignoredRecoveryOrderText(advice, facts)} ${remedyText(advice, facts)}`.trim();
 }
 
 /** Explains why the recovery order has no effect. Returns "" if there is no order, or if it can take effect. */
 export function ignoredRecoveryOrderText(
-  { orderText, whyOrderIsIgnored }: RecoveryAdvice,
-  { survey, local }: Facts,
+  { recoveryOrderText, whyRecoveryOrderIsIgnored }: RecoveryAdvice,
+  { survey, local }: StartupFacts,
 ): string {
   const replaced =
-    survey?.platformState?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
-  if (replaced.includes(parseRecoveryOrder(orderText)?.clusterId ?? ""))
-    return `The order ${orderText} has been carried out, and does not act again.`;
-  return whyOrderIsIgnored === "" ? "" : `The order ${orderText} has no effect: ${whyOrderIsIgnored}.`;
+    survey?.platformState?.clusterRecord?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
+  if (replaced.includes(parseRecoveryOrder(recoveryOrderText)?.clusterId ?? ""))
+    return `The order ${recoveryOrderText} has been carried out, and does not act again.`;
+  return whyRecoveryOrderIsIgnored === ""
+    ? ""
+    : `The order ${recoveryOrderText} has no effect: ${whyRecoveryOrderIsIgnored}.`;
 }
 
-function remedyText(advice: RecoveryAdvice, facts: Facts): string {
-  const { remedy, orderText } = advice;
-  const intent = asAutomaticIntent(facts.intent);
+function remedyText(advice: RecoveryAdvice, facts: StartupFacts): string {
+  const { remedy, recoveryOrderText } = advice;
+  const intent = asAutoJoinIntent(facts.intent);
   const view = facts.survey?.platformState ?? null;
   const rollout = stuckRolloutAdvice(facts);
   if (rollout !== "" && (remedy === null || remedy.kind === "force")) return rollout;
@@ -158,9 +164,9 @@ function remedyText(advice: RecoveryAdvice, facts: Facts): string {
     case undefined:
       return unreachableMembersText(advice);
     case "awaitMember":
-      if (view?.archive?.length && parseRecoveryOrder(orderText)?.kind === "restore")
-        return `The order ${orderText} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${sendBackupInstructions(intent, view, orderText)}.`;
-      return `The order ${orderText} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
+      if (view?.archive?.length && parseRecoveryOrder(recoveryOrderText)?.kind === "restore")
+        return `The order ${recoveryOrderText} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${instructionsForSendingBackup(intent, view, recoveryOrderText)}.`;
+      return `The order ${recoveryOrderText} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
       return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
     case "chooseCluster":
@@ -173,10 +179,10 @@ function remedyText(advice: RecoveryAdvice, facts: Facts): string {
     case "force": {
       const force = `${recoveryOrderInstructions(intent, view, remedy)} to go on with`;
       if (facts.local.kind === "files" && isFromOtherInstallation(intent, facts.local))
-        return `${unreachableMembersText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivor}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
+        return `${unreachableMembersText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivorName}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
       return (
         `${unreachableMembersText(advice)} Bringing the other members back with their files loses nothing. ` +
-        `If their files are lost for good, ${force} those of ${remedy.survivor}. ` +
+        `If their files are lost for good, ${force} those of ${remedy.survivorName}. ` +
         "That loses the history, and the acknowledged writes that only the others had. " +
         forceOrRestoreAdvice(intent, view, advice, remedy)
       ).trim();
@@ -191,8 +197,8 @@ function remedyText(advice: RecoveryAdvice, facts: Facts): string {
  * Returns advice for a stuck Kubernetes rollout, or "". A rollout is stuck if this pod has the new settings while pods
  * with the old settings do not respond.
  */
-function stuckRolloutAdvice({ intent, survey }: Facts): string {
-  const { self } = asAutomaticIntent(intent);
+function stuckRolloutAdvice({ intent, survey }: StartupFacts): string {
+  const { self } = asAutoJoinIntent(intent);
   const { platformState, desiredMembers, peers } = survey ?? EMPTY_SURVEY;
   const outdated = platformState?.outdated ?? [];
   const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
@@ -203,7 +209,7 @@ function stuckRolloutAdvice({ intent, survey }: Facts): string {
 }
 
 function unreachableMembersText({ members, isMajorityUnreachable, remedy }: RecoveryAdvice): string {
-  const silent = members.filter(hasUnknownDiskState);
+  const silent = members.filter(isPeerDiskStateUnknown);
   if (silent.length === 0) return "";
   const noAnswer = `There is no answer from ${joinMemberNames(silent)}`;
   if (peersWithData(members).length === 0)
@@ -211,7 +217,7 @@ function unreachableMembersText({ members, isMajorityUnreachable, remedy }: Reco
   if (!isMajorityUnreachable) return `${noAnswer}, which may still be running.`;
   const later =
     remedy === null
-      ? ` If they are lost for good, this member prints a command ${PARTITION_GRACE_MS / 1000} s after its last leader.`
+      ? ` If they are lost for good, this member prints a command ${WAIT_FOR_PARTITION_TO_HEAL_MS / 1000} s after its last leader.`
       : "";
   return (
     `${noAnswer}, which are a majority, and may be serving behind a broken network. Wait, and check them first: run "raftkv check" on their machines. ` +
@@ -223,15 +229,15 @@ function unreachableMembersText({ members, isMajorityUnreachable, remedy }: Reco
  * Returns advice on whether to force a new cluster or to restore a backup, for a member without --auto-join. Returns ""
  * unless the member has had no leader for a while and knows of a backup archive.
  */
-export function manualRecoveryAdviceText({ local, leaderlessMs }: Facts): string {
+export function manualRecoveryAdviceText({ local, leaderlessMs }: StartupFacts): string {
   const own = ownReplicaState(local);
-  if (!own?.archives?.length || leaderlessMs < LEADERLESS_THRESHOLD_MS) return "";
-  const choice = survivorOrArchiveAdvice(
+  if (!own?.archives?.length || leaderlessMs < CONSIDERED_LEADERLESS_AFTER_MS) return "";
+  const choice = adviceOnBestRecoverySource(
     summarizeSurvivorLog("this member", own),
     own.archives,
     (location) => ({
       ...manualRestoreInstructions(location, null),
-      restoreSteps: 'follow "raftkv check"',
+      howToRestoreText: 'follow "raftkv check"',
     }),
   );
   return `cluster ${own.clusterId} has no leader. Run "raftkv check" before you force a new one. ${choice}`;
@@ -242,14 +248,14 @@ function summarizeSurvivorLog(name: string, { last, commitIndex = 0 }: ReplicaSt
 }
 
 function forceOrRestoreAdvice(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   view: PlatformState | null,
   { members }: RecoveryAdvice,
-  order: ForceRecoveryOrder,
+  order: OrderToForceNewCluster,
 ): string {
   const replicas = peersWithData(members);
-  const survivor = defined(
-    replicas.find(({ name }) => name === order.survivor),
+  const survivor = requireDefined(
+    replicas.find(({ name }) => name === order.survivorName),
     "the survivor has files",
   );
   const reports = replicas.flatMap(({ archives = [] }) => archives);
@@ -263,7 +269,7 @@ function forceOrRestoreAdvice(
         location,
       );
       const restore = `start all members with ${flags} (add the agent's options for keys and S3)`;
-      return { ...manualRestoreInstructions(location, null), restoreSteps: restore };
+      return { ...manualRestoreInstructions(location, null), howToRestoreText: restore };
     }
     const archive = view.archive?.[0] === location ? view.archive : [location];
     const save = kubectlCommand(
@@ -278,12 +284,12 @@ function forceOrRestoreAdvice(
     const volumes = replicas.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
     return {
       statusCommand: backupAgentCommand(intent, "exec", "backup", "status", ...archive, "--json"),
-      restoreSteps:
+      howToRestoreText:
         `check it with ${backupAgentCommand(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
         `and run ${kubectlCommand(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
-  return survivorOrArchiveAdvice(
+  return adviceOnBestRecoverySource(
     summarizeSurvivorLog(survivor.name, survivor),
     reports.length > 0 ? reports : unreported,
     stepsFor,
@@ -291,9 +297,9 @@ function forceOrRestoreAdvice(
 }
 
 function allFilesLostText(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   view: PlatformState | null,
-  target: RecoveryTarget,
+  target: RecoveryOrderScope,
 ): string {
   const how = restoreInstructions(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
@@ -305,9 +311,9 @@ function allFilesLostText(
 }
 
 function restoreInstructions(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   view: PlatformState | null,
-  target: RecoveryTarget,
+  target: RecoveryOrderScope,
 ): string {
   const order: RecoveryOrder = { ...target, kind: "restore" };
   const how = recoveryOrderInstructions(intent, view, order);
@@ -319,11 +325,11 @@ function restoreInstructions(
       'For a snapshot of your own, see "A lost majority, or all volumes" in the manual.'
     );
   const condition = view.archive ? "To restore the backup" : "If a backup agent has written an ARCHIVE";
-  return `${condition}, ${how}. Then ${sendBackupInstructions(intent, view, formatRecoveryOrder(order))}. That loses the history, and the writes after the backup. ${empty}`;
+  return `${condition}, ${how}. Then ${instructionsForSendingBackup(intent, view, formatRecoveryOrder(order))}. That loses the history, and the writes after the backup. ${empty}`;
 }
 
-function sendBackupInstructions(
-  intent: AutomaticIntent,
+function instructionsForSendingBackup(
+  intent: AutoJoinIntent,
   { archive = ["ARCHIVE"] }: PlatformState,
   order: string,
 ): string {
@@ -337,7 +343,7 @@ function sendBackupInstructions(
  * Helm, because a pod does not know the Helm arguments that it was installed with.
  */
 function recoveryOrderInstructions(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   view: PlatformState | null,
   order: RecoveryOrder,
 ): string {
@@ -350,14 +356,14 @@ function recoveryOrderInstructions(
 }
 
 function backupAgentCommand(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   exec: "exec" | "exec -it",
   ...args: readonly string[]
 ): string {
   return kubectlCommand(intent.self, `${exec} ${statefulSetName(intent)}-backup-0`, "--", "raftkv", ...args);
 }
 
-function statefulSetName({ self }: AutomaticIntent): string {
+function statefulSetName({ self }: AutoJoinIntent): string {
   return self.name.replace(/-?\d+$/, "");
 }
 

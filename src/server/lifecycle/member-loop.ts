@@ -8,19 +8,25 @@ import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
-import { type MemberFiles, openFiles } from "../files.ts";
-import type { MemberOptions, MemberProcess } from "../options.ts";
-import { loadSavedAddresses } from "../peer-hint.ts";
+import { type MemberFiles, openMemberFiles } from "../files.ts";
+import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";
+import { seedDnsCacheFromSavedIps } from "../peer-hint.ts";
 import { type ServingMember, startServer } from "../server.ts";
-import { StepRunner } from "./act.ts";
+import { StartupStepRunner } from "./act.ts";
 import { leaderlessText, ignoredRecoveryOrderText, waitingText } from "./advice.ts";
-import { type Decision, FactCollector } from "./facts/observer.ts";
+import { type Decision, StartupFactCollector } from "./facts/observer.ts";
 import { finishSettingAside } from "./facts/own-files.ts";
 import { readLogSummary, readLocalState } from "./facts/read-local.ts";
-import { type Facts, type NoFiles, type OwnFiles, type PeerState, requireOwnFiles } from "./model/facts.ts";
-import { type BootstrapStep, type ManualIntent, prefersExistingCluster } from "./model/intent.ts";
-import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-peer-state.ts";
-import type { Action, ServeStep, WaitStep } from "./model/step.ts";
+import {
+  type StartupFacts,
+  type NoFiles,
+  type OwnFiles,
+  type PeerState,
+  requireOwnFiles,
+} from "./model/facts.ts";
+import { type BootstrapStep, type ManualMembershipIntent, prefersExistingCluster } from "./model/intent.ts";
+import { STATE_REPORTED_IF_FILES_UNKNOWN, stateToReportWhileWaiting } from "./model/own-peer-state.ts";
+import type { StepWithSideEffects, ServeStep, WaitStep } from "./model/step.ts";
 import { appendOperatorAdvice } from "./next-step.ts";
 import { RepeatSuppressingLog } from "./repeating-log.ts";
 import { ServingLoop } from "./serving-loop.ts";
@@ -42,10 +48,10 @@ const RESTART_DELAY_MS = 30_000;
  * Resolves when the member serves. Rejects with RaftKvError: "unavailable" when `options.stop` is aborted, "io" if a port cannot be opened,
  * and NeedsRebuildError if the process must start again. With a manual intent, it also rejects with the reason why the member cannot start.
  */
-export async function startMember(options: MemberOptions): Promise<ServingMember> {
+export async function startMember(options: ServerOptionsWithoutId): Promise<ServingMember> {
   const member = new StartingMember(options);
   try {
-    return await new MemberLoop(member).run();
+    return await new MemberLifecycleLoop(member).run();
   } catch (error) {
     await member.ports.close();
     throw error;
@@ -54,11 +60,11 @@ export async function startMember(options: MemberOptions): Promise<ServingMember
   }
 }
 
-class MemberLoop {
+class MemberLifecycleLoop {
   readonly #member: StartingMember;
-  readonly #options: MemberOptions;
-  readonly #factCollector: FactCollector;
-  readonly #stepRunner: StepRunner;
+  readonly #options: ServerOptionsWithoutId;
+  readonly #factCollector: StartupFactCollector;
+  readonly #stepRunner: StartupStepRunner;
   readonly #log: RepeatSuppressingLog;
   /** What this process has learned about its files beyond what `readLocalState` reports. */
   #learnedFileState: Partial<Pick<OwnFiles, "logSummary" | "condition" | "standing">> = {};
@@ -70,14 +76,14 @@ class MemberLoop {
     const { options } = member;
     this.#member = member;
     this.#options = options;
-    this.#factCollector = new FactCollector(
+    this.#factCollector = new StartupFactCollector(
       options,
       () => member.getOrCreateComponents(),
       member.incomingClusterCalls,
     );
-    this.#stepRunner = new StepRunner(member);
+    this.#stepRunner = new StartupStepRunner(member);
     this.#log = new RepeatSuppressingLog(options.system.createLogger("server"), options.system.clock);
-    this.#hasEtcdFiles = options.conversion !== null;
+    this.#hasEtcdFiles = options.pendingEtcdConversion !== null;
   }
 
   async run(): Promise<ServingMember> {
@@ -99,15 +105,15 @@ class MemberLoop {
     const local = await this.#readLocalState();
     const { intent } = this.#options;
     if (local.kind === "files" && !this.#hasCheckedFlagsAgainstFiles) {
-      await loadSavedAddresses(this.#member.getOrCreateComponents(local.id));
+      await seedDnsCacheFromSavedIps(this.#member.getOrCreateComponents(local.id));
       if (intent.kind === "manual")
-        await checkFlagsAgainstFiles(this.#member.stepDependencies(local.id), intent, local);
+        await checkFlagsAgainstFiles(this.#member.dependenciesForStartupStep(local.id), intent, local);
     }
     this.#hasCheckedFlagsAgainstFiles = true;
     // Open the ports and report an empty directory first, because other starting members may be surveying this one at
     // the same time.
     if (intent.kind === "automatic" && local.kind === "empty")
-      await this.#reportStateToPeers({ kind: "empty" });
+      await this.#startAnsweringPeerSurveys({ kind: "empty" });
     return this.#factCollector.decide(local);
   }
 
@@ -122,7 +128,7 @@ class MemberLoop {
   /** Carries out a decision. Resolves to the running server if the member now serves, and to null otherwise. */
   async #runStep({ step, facts }: Decision): Promise<ServingMember | null> {
     assert(step.kind !== "survey", "the observer takes the surveys");
-    await this.#stepRunner.dropObsoleteBackup(facts);
+    await this.#stepRunner.deleteStaleUploadedBackup(facts);
     if (step.kind === "serve") return this.#serve(requireOwnFiles(facts), step, facts);
     if (step.kind === "wait") await this.#wait(step, facts);
     else if (step.kind === "examine") await this.#loadLogSummary(requireOwnFiles(facts));
@@ -131,7 +137,7 @@ class MemberLoop {
     return null;
   }
 
-  async #runAction(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
+  async #runAction(step: Exclude<StepWithSideEffects, BootstrapStep>, facts: StartupFacts): Promise<void> {
     await this.#stepRunner.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
     // Keep the new membership status in memory too, because writing it may have failed on a full disk.
@@ -145,21 +151,21 @@ class MemberLoop {
   async #loadLogSummary(local: OwnFiles): Promise<void> {
     this.#learnedFileState = {
       ...this.#learnedFileState,
-      logSummary: await readLogSummary(this.#member.stepDependencies(), local),
+      logSummary: await readLogSummary(this.#member.dependenciesForStartupStep(), local),
     };
   }
 
-  async #wait(step: WaitStep, facts: Facts): Promise<void> {
+  async #wait(step: WaitStep, facts: StartupFacts): Promise<void> {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
     const isShort = step.waitReason === "listening" || step.waitReason === "searching";
     this.#member.servesFilesToPeers = step.waitReason === "namedAsLost";
-    await this.#reportStateToPeers(peerStateWhileWaiting(facts, step), why);
+    await this.#startAnsweringPeerSurveys(stateToReportWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
     await pause(this.#options.system.clock, isShort ? SHORT_WAIT_POLL_INTERVAL_MS : STEP_RETRY_DELAY_MS);
   }
 
-  async #reportStateToPeers(peerState: PeerState, why?: string): Promise<void> {
-    await this.#member.reportStateToPeers(peerState, this.#stepRunner.restoreRpcHandlers(), why);
+  async #startAnsweringPeerSurveys(peerState: PeerState, why?: string): Promise<void> {
+    await this.#member.startAnsweringPeerSurveys(peerState, this.#stepRunner.handlersForRestoreRpc(), why);
     this.#factCollector.markStartupWaitBegun();
   }
 
@@ -167,22 +173,26 @@ class MemberLoop {
    * Bootstraps a cluster. If an existing cluster contacts this member meanwhile, the bootstrap pauses until `decide`
    * confirms that it should continue.
    */
-  async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
+  async #bootstrap(step: BootstrapStep, facts: StartupFacts): Promise<void> {
     const { incomingClusterCalls } = this.#member;
-    let weighedCalls = incomingClusterCalls.relevantCallCount;
+    let weighedCalls = incomingClusterCalls.countOfCallsAffectingStartup;
     const isStillChosen = async (): Promise<boolean> => {
-      const { relevantCallCount } = incomingClusterCalls;
+      const { countOfCallsAffectingStartup } = incomingClusterCalls;
       if (!prefersExistingCluster(facts.intent)) return true;
       if ((await this.#factCollector.decide(facts.local)).step.kind !== "bootstrap") return false;
-      weighedCalls = relevantCallCount;
+      weighedCalls = countOfCallsAffectingStartup;
       return true;
     };
     await this.#runUntilDecisionChanges(isStillChosen, (stop) =>
-      this.#stepRunner.bootstrap(step, stop, () => incomingClusterCalls.relevantCallCount !== weighedCalls),
+      this.#stepRunner.bootstrap(
+        step,
+        stop,
+        () => incomingClusterCalls.countOfCallsAffectingStartup !== weighedCalls,
+      ),
     );
   }
 
-  async #serve(local: OwnFiles, step: ServeStep, facts: Facts): Promise<ServingMember | null> {
+  async #serve(local: OwnFiles, step: ServeStep, facts: StartupFacts): Promise<ServingMember | null> {
     const { clock } = this.#options.system;
     if (this.#failedStart !== null) {
       const { error, atMs } = this.#failedStart;
@@ -190,10 +200,10 @@ class MemberLoop {
       throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
     }
     if (step.advice !== null) this.#log.warn(ignoredRecoveryOrderText(step.advice, facts));
-    this.#member.stopReportingState();
+    this.#member.stopReportingFileStateToPeers();
     const process = this.#member.getOrCreateComponents(local.id);
     try {
-      const files = await this.#openFiles(process, local);
+      const files = await this.#openMemberFiles(process, local);
       this.#learnedFileState = {};
       return files && (await startServer(process, files, (parts) => new ServingLoop(process, local, parts)));
     } catch (cause) {
@@ -206,22 +216,24 @@ class MemberLoop {
   }
 
   /** Opens the files. Resolves to null if `decide` chooses another step while a repair waits for peers. */
-  #openFiles(process: MemberProcess, local: OwnFiles): Promise<MemberFiles | null> {
+  #openMemberFiles(process: MemberComponents, local: OwnFiles): Promise<MemberFiles | null> {
     let repairing: OwnFiles | null = null;
     const isStillChosen = async (): Promise<boolean> => {
       if (repairing === null || this.#options.intent.kind === "manual") return true;
       const { step, facts } = await this.#factCollector.decide(repairing);
       if (step.kind === "serve" && step.advice !== null) this.#log.warn(leaderlessText(step.advice, facts));
       if (step.kind !== "examine") return step.kind === "serve";
-      const log = await readLogSummary(this.#member.stepDependencies(), repairing).catch(nullIfRaftKvError);
+      const log = await readLogSummary(this.#member.dependenciesForStartupStep(), repairing).catch(
+        nullIfRaftKvError,
+      );
       repairing = { ...repairing, logSummary: log ?? "unread" };
       return true;
     };
     const onWaiting = (): void => {
-      repairing ??= { ...local, logSummary: "unread", phase: "repairing" };
+      repairing ??= { ...local, logSummary: "unread", startupPhase: "repairing" };
     };
     return this.#runUntilDecisionChanges(isStillChosen, (stop) =>
-      openFiles({ ...process, options: { ...process.options, stop } }, local.condition, onWaiting),
+      openMemberFiles({ ...process, options: { ...process.options, stop } }, local.condition, onWaiting),
     );
   }
 
@@ -269,8 +281,10 @@ class MemberLoop {
     if (!mayRetry) throw Object.assign(error, { message: advised });
     const local = await this.#readLocalState().catch(nullIfRaftKvError);
     const why = withoutAdvice(advised);
-    await this.#reportStateToPeers(
-      decision && local ? peerStateWhileWaiting({ ...decision.facts, local }, null) : UNKNOWN_PEER_STATE,
+    await this.#startAnsweringPeerSurveys(
+      decision && local
+        ? stateToReportWhileWaiting({ ...decision.facts, local }, null)
+        : STATE_REPORTED_IF_FILES_UNKNOWN,
       why,
     );
     this.#log.warn(intent.kind === "manual" ? `waiting to rejoin: ${why}` : `this member waits: ${why}`);
@@ -282,9 +296,13 @@ class MemberLoop {
    * member, because that cluster may accept it later. If the failed step was neither a join nor a rejoin, the peers may
    * be surveyed again, in case such a cluster has just become reachable.
    */
-  async #mayRejoinLater(intent: ManualIntent, error: RaftKvError, failed: Decision | null): Promise<boolean> {
+  async #mayRejoinLater(
+    intent: ManualMembershipIntent,
+    error: RaftKvError,
+    failed: Decision | null,
+  ): Promise<boolean> {
     if (
-      !intent.rejoinsIfListed ||
+      !intent.rejoinsIfListedByCluster ||
       error.code !== "failedPrecondition" ||
       failed?.facts.local.kind !== "empty"
     )

@@ -16,16 +16,16 @@ import {
   offlineBackupCommand,
   type SuggestedConnectionFlags,
 } from "../../health/command-text.ts";
-import { targetClusterStatuses } from "../../net/target-cluster.ts";
+import { keepStatusesOfIntendedCluster } from "../../net/target-cluster.ts";
 import { withNamesAndEtcdIds } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { CorruptStateError, DivergedHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
 import { LeftOutOfForcedClusterError, NoFilesError } from "../../engine/storage/refusal.ts";
-import { listServers, serverPaths } from "../../engine/storage/server-files.ts";
+import { listServerIdsOnDisk, serverPaths } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import type { MemberProcess } from "../options.ts";
+import type { MemberComponents } from "../options.ts";
 import { PeerAddressFile } from "../peer-hint.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { formatAddress } from "../../base/config/peers.ts";
@@ -47,7 +47,7 @@ export async function surveyRunningCluster(
   const query = { contacts, clusterId: "", ownId: null, timeoutMs: STATUS_TIMEOUT_MS };
   const answers = await surveyPeers(surveyor, { ...query, detailLevel: "status" });
   const created = answers.flatMap(({ status }) => (status?.clusterId ? status : []));
-  const [latest] = (targetClusterStatuses(created, contacts) ?? created)
+  const [latest] = (keepStatusesOfIntendedCluster(created, contacts) ?? created)
     .filter((status) => status.id !== id && status.members.some((member) => member.id === id))
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   if (latest === undefined) return null;
@@ -68,7 +68,7 @@ export async function surveyRunningCluster(
   const running = members.filter(({ reachable }) => reachable).map(({ address }) => address);
   return {
     members: withNamesAndEtcdIds(members),
-    flags: connectionFlagsFor(running.join(), surveyor.authenticator.dialer),
+    connectionFlags: connectionFlagsFor(running.join(), surveyor.authenticator.dialer),
   };
 }
 
@@ -96,7 +96,7 @@ export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): st
  * for their status.
  */
 export async function appendOperatorAdvice(
-  server: MemberProcess,
+  server: MemberComponents,
   error: Error,
   known: Configuration = [],
 ): Promise<string> {
@@ -105,7 +105,7 @@ export async function appendOperatorAdvice(
 }
 
 async function operatorAdviceFor(
-  server: MemberProcess,
+  server: MemberComponents,
   error: unknown,
   known: Configuration,
 ): Promise<string | null> {
@@ -118,11 +118,13 @@ async function operatorAdviceFor(
       : noFilesAdvice(situation, id);
   }
   if (error instanceof LeftOutOfForcedClusterError)
-    return `${await backupAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
+    return `${await adviceToBackUpOwnData(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
   if (error instanceof CorruptStateError || error instanceof DivergedHistoryError) {
     const situation = await gatherAdviceContext(server, known);
     const discard = situation === null ? NO_PEERS_ADVICE : discardFilesAdvice(situation, id);
-    return error instanceof DivergedHistoryError ? `${await backupAdvice(server)} ${discard}` : discard;
+    return error instanceof DivergedHistoryError
+      ? `${await adviceToBackUpOwnData(server)} ${discard}`
+      : discard;
   }
   const { stateFile } = serverPaths(stateDirectory, id);
   if (!isCorruptionError(error) || !server.system.createFileSystem().exists(stateFile)) return null;
@@ -133,7 +135,7 @@ async function operatorAdviceFor(
  * Returns whether this may be the server's first start: no flag says how to create it, and no frontend has written
  * cluster.json.
  */
-function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberProcess): boolean {
+function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberComponents): boolean {
   return (
     intent.kind === "manual" &&
     intent.creationMethod === null &&
@@ -153,8 +155,11 @@ function firstStartAdvice(id: MemberId): string {
  * Returns the commands that back up this member's data. If several members share the directory, the commands first move
  * this member's files out, because `snapshot save` might otherwise pick another member's.
  */
-async function backupAdvice({ options: { id, stateDirectory }, system }: MemberProcess): Promise<string> {
-  if ((await listServers(system.createFileSystem(), stateDirectory)).length === 1)
+async function adviceToBackUpOwnData({
+  options: { id, stateDirectory },
+  system,
+}: MemberComponents): Promise<string> {
+  if ((await listServerIdsOnDisk(system.createFileSystem(), stateDirectory)).length === 1)
     return `First run ${offlineBackupCommand(stateDirectory)}.`;
   const { stateFile, directory } = serverPaths(stateDirectory, id);
   const aside = `${directory}.other-history`;
@@ -162,7 +167,7 @@ async function backupAdvice({ options: { id, stateDirectory }, system }: MemberP
 }
 
 async function gatherAdviceContext(
-  server: MemberProcess,
+  server: MemberComponents,
   known: Configuration,
 ): Promise<AdviceContext | null> {
   const { id, stateDirectory, contactAddresses, config } = server.options;
@@ -183,6 +188,6 @@ async function gatherAdviceContext(
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });
   return {
     members: Array.from(situation.members, (member) => ({ ...member, supervised: true })),
-    flags: connectionFlagsFor(frontend, server.authenticator.dialer),
+    connectionFlags: connectionFlagsFor(frontend, server.authenticator.dialer),
   };
 }

@@ -2,15 +2,15 @@
  * Calls `decide` periodically while a member serves. If the chosen step would change the data files, the process
  * restarts and carries out the step at startup. While the cluster has a leader, only the leader surveys the peers.
  */
-import { sendClaimToMember } from "../../api/peer/peer-check.ts";
-import { assert, defined } from "../../base/assert.ts";
+import { claimProcessAsClusterMember } from "../../api/peer/peer-check.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
-import { Resizer } from "../membership/resizer.ts";
-import type { MemberProcess } from "../options.ts";
-import type { MemberSupervision, ServingParts } from "../server.ts";
+import { ClusterResizer } from "../membership/resizer.ts";
+import type { MemberComponents } from "../options.ts";
+import type { MemberLifecycleHooks, LifecycleHookDependencies } from "../server.ts";
 import {
   adviceText,
   abandonedFilesText,
@@ -19,11 +19,11 @@ import {
   ignoredRecoveryOrderText,
   waitingText,
 } from "./advice.ts";
-import { type Decision, FactCollector } from "./facts/observer.ts";
+import { type Decision, StartupFactCollector } from "./facts/observer.ts";
 import type { StateLocation } from "./facts/own-files.ts";
 import { type SurveyAnswer, replicaStateFromStatus } from "./facts/survey.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type ReplicaState,
   EMPTY_SURVEY,
   type OwnFiles,
@@ -36,8 +36,8 @@ import type { ServeStep } from "./model/step.ts";
 import { RepeatSuppressingLog } from "./repeating-log.ts";
 import { persistDecision } from "./steps/marking.ts";
 
-const DECISION_POLL_INTERVAL_MS = 1000;
-const LEADER_SURVEY_INTERVAL_MS = 5000;
+const LIFECYCLE_CHECK_INTERVAL_MS = 1000;
+const SURVEY_INTERVAL_WHILE_LEADING_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
 /**
  * The maximum age of the cached platform state, in case the watch on the platform fails silently. The leader's limit is
@@ -46,18 +46,22 @@ const STATUS_TIMEOUT_MS = 1000;
 const LEADER_PLATFORM_CACHE_TTL_MS = 10_000;
 const FOLLOWER_PLATFORM_CACHE_TTL_MS = 60_000;
 
-export class ServingLoop implements MemberSupervision {
-  readonly #server: MemberProcess;
+export class ServingLoop implements MemberLifecycleHooks {
+  readonly #server: MemberComponents;
   readonly #node: Node;
   readonly #stateLocation: StateLocation;
-  readonly #factCollector: FactCollector;
+  readonly #factCollector: StartupFactCollector;
   /** Adapts the membership to the desired size; null without --auto-join. */
-  readonly #resizer: Resizer | null;
+  readonly #resizer: ClusterResizer | null;
   readonly #log: RepeatSuppressingLog;
   #ownFiles: OwnFiles;
   #nextSurveyAtMs = -Infinity;
 
-  constructor(server: MemberProcess, local: OwnFiles, { files, node, members }: ServingParts) {
+  constructor(
+    server: MemberComponents,
+    local: OwnFiles,
+    { files, node, members }: LifecycleHookDependencies,
+  ) {
     const { options, incomingClusterCalls, incidents } = server;
     const { intent, stateDirectory } = options;
     // Take the identity from the opened files, because a repair may have recovered fields that `local` lacks.
@@ -71,16 +75,16 @@ export class ServingLoop implements MemberSupervision {
       formerClusters,
       yieldsToClaims,
       condition: "intact",
-      phase: "opened",
+      startupPhase: "opened",
     };
-    incomingClusterCalls.takeMembershipNotice();
-    this.#factCollector = new FactCollector(options, () => server, incomingClusterCalls);
+    incomingClusterCalls.takeClaimRequest();
+    this.#factCollector = new StartupFactCollector(options, () => server, incomingClusterCalls);
     this.#resizer =
       intent.kind === "manual"
         ? null
-        : new Resizer(server, intent, this.#stateLocation, this.#ownFiles, node, members);
+        : new ClusterResizer(server, intent, this.#stateLocation, this.#ownFiles, node, members);
     this.#log = new RepeatSuppressingLog(server.log, server.system.clock);
-    incidents.invalidatedRecoveryOrder = local.refusedOrder;
+    incidents.invalidatedRecoveryOrderText = local.refusedOrder;
     if (intent.kind === "automatic") incidents.recoveryAdvice = "";
   }
 
@@ -88,17 +92,17 @@ export class ServingLoop implements MemberSupervision {
    * Runs `decide` again if the opened log shows that this member is the only voter, or that its files were copied from
    * another installation. Call it before the Raft node starts, because a sole voter elects itself at once.
    */
-  async recheckBeforeNodeStart(): Promise<void> {
+  async confirmSafeToStartNode(): Promise<void> {
     const { options, system, log } = this.#server;
     if (options.intent.kind === "manual") return;
     if (
       !isOnlyVoter(this.#replicaState()) &&
-      !isFromOtherInstallation(options.intent, this.#ownFilesWithCurrentLog())
+      !isFromOtherInstallation(options.intent, this.#ownFilesWithFreshLogSummary())
     )
       return;
     this.#factCollector.markStartupWaitBegun();
-    for (; !options.stop.aborted; await pause(system.clock, DECISION_POLL_INTERVAL_MS)) {
-      const decision = await this.#factCollector.decide(this.#ownFilesWithCurrentLog());
+    for (; !options.stop.aborted; await pause(system.clock, LIFECYCLE_CHECK_INTERVAL_MS)) {
+      const decision = await this.#factCollector.decide(this.#ownFilesWithFreshLogSummary());
       const { step, facts } = decision;
       if (step.kind === "wait" && step.waitReason === "noPlatform") continue;
       const why = await this.#runStep(decision);
@@ -112,20 +116,20 @@ export class ServingLoop implements MemberSupervision {
   }
 
   async runUntilRestartNeeded(stop: AbortSignal): Promise<string | null> {
-    this.#ownFiles = { ...this.#ownFiles, phase: "serving" };
+    this.#ownFiles = { ...this.#ownFiles, startupPhase: "serving" };
     for (
       ;
       !stop.aborted;
       await waitForNextPoll(
         this.#server.system.clock,
-        this.#resizer?.reconcileIntervalMs ?? DECISION_POLL_INTERVAL_MS,
+        this.#resizer?.reconcileIntervalMs ?? LIFECYCLE_CHECK_INTERVAL_MS,
       )
     ) {
       const survey = await this.#survey();
       if (stop.aborted) break;
       this.#factCollector.recordLeaderSeen(this.#node.health.leaderLastSeenAtMs);
       const why = await this.#runStep(
-        this.#factCollector.decideFromSurvey(this.#ownFilesWithCurrentLog(), survey),
+        this.#factCollector.decideFromSurvey(this.#ownFilesWithFreshLogSummary(), survey),
       );
       if (why !== null) return why;
       await this.#resizer?.reconcileWithPlatform(survey).catch(nullIfRaftKvError);
@@ -151,15 +155,16 @@ export class ServingLoop implements MemberSupervision {
     const hasPlatform = intent.kind === "automatic" && intent.platform !== null;
     const wanted =
       hasPlatform || searches || (asksPeers && looksFurther)
-        ? await this.#factCollector.readDesiredMembers({ maxAgeMs: platformCacheTtlMs(own) })
+        ? await this.#factCollector.readDesiredMembers({ maxCacheAgeMs: platformCacheTtlMs(own) })
         : EMPTY_SURVEY;
     if (!asksPeers) return { ...EMPTY_SURVEY, ...wanted };
-    this.#nextSurveyAtMs = clock.nowMs() + LEADER_SURVEY_INTERVAL_MS;
+    this.#nextSurveyAtMs = clock.nowMs() + SURVEY_INTERVAL_WHILE_LEADING_MS;
     const onAnswer = (answer: SurveyAnswer): boolean => this.#handleSurveyAnswer(answer);
-    if (searches) return this.#factCollector.survey(this.#ownFilesWithCurrentLog(), wanted, { onAnswer });
+    if (searches)
+      return this.#factCollector.survey(this.#ownFilesWithFreshLogSummary(), wanted, { onAnswer });
     const further =
       intent.kind === "manual" ? contactAddresses : wanted.desiredMembers.map(({ address }) => address);
-    return this.#factCollector.survey(this.#ownFilesWithCurrentLog(), wanted, {
+    return this.#factCollector.survey(this.#ownFilesWithFreshLogSummary(), wanted, {
       contacts: looksFurther ? further : [],
       detailLevel: "status",
       timeoutMs: STATUS_TIMEOUT_MS,
@@ -182,7 +187,7 @@ export class ServingLoop implements MemberSupervision {
       status !== null &&
       (status.clusterId !== clusterId || status.id !== member.id)
     )
-      sendClaimToMember(this.#server, clusterId, configuration, member).catch(nullIfRaftKvError);
+      claimProcessAsClusterMember(this.#server, clusterId, configuration, member).catch(nullIfRaftKvError);
     return false;
   }
 
@@ -191,7 +196,7 @@ export class ServingLoop implements MemberSupervision {
    * the member must exit, which happens only without --auto-join.
    */
   async #runStep({ step, facts }: Decision): Promise<string | null> {
-    const { gate, options, incidents } = this.#server;
+    const { clientGate, options, incidents } = this.#server;
     switch (step.kind) {
       case "serve":
         this.#publishRecoveryAdvice(step, facts);
@@ -200,22 +205,22 @@ export class ServingLoop implements MemberSupervision {
         if (step.needsRead && (await this.#node.awaitLinearizableRead()).kind !== "ready") return null;
         if (
           (await persistDecision(this.#stateLocation, step, facts).catch(nullIfRaftKvError)) === null ||
-          facts.survey?.platformState?.record
+          facts.survey?.platformState?.clusterRecord
         )
           return null;
         this.#ownFiles = { ...this.#ownFiles, refusedOrder: step.text };
-        incidents.invalidatedRecoveryOrder = step.text;
+        incidents.invalidatedRecoveryOrderText = step.text;
         return null;
       case "giveUp": {
         const why = abandonedFilesText(step.standing, this.#ownFiles.clusterId);
-        gate.close(why);
+        clientGate.close(why);
         this.#ownFiles = { ...this.#ownFiles, standing: step.standing };
         await persistDecision(this.#stateLocation, step, facts);
         return why;
       }
       case "fence": {
-        gate.close("this member gives way to another cluster");
-        const error = defined(
+        clientGate.close("this member gives way to another cluster");
+        const error = requireDefined(
           (await persistDecision(this.#stateLocation, step, facts).catch(raftKvErrorOrRethrow)) ?? null,
           "a fence has a reason",
         );
@@ -233,10 +238,10 @@ export class ServingLoop implements MemberSupervision {
     }
   }
 
-  #publishRecoveryAdvice({ advice, competingReplica }: ServeStep, facts: Facts): void {
+  #publishRecoveryAdvice({ advice, memberOfCompetingCluster }: ServeStep, facts: StartupFacts): void {
     const { incidents, options } = this.#server;
-    if (competingReplica !== null)
-      incidents.recordCompetingCluster(competingReplica.clusterId, competingReplica.members);
+    if (memberOfCompetingCluster !== null)
+      incidents.recordCompetingCluster(memberOfCompetingCluster.clusterId, memberOfCompetingCluster.members);
     if (options.intent.kind === "manual") return this.#log.warn(manualRecoveryAdviceText(facts));
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
@@ -245,7 +250,7 @@ export class ServingLoop implements MemberSupervision {
     else this.#log.warn(leaderlessText(advice, facts));
   }
 
-  #ownFilesWithCurrentLog(): OwnFiles {
+  #ownFilesWithFreshLogSummary(): OwnFiles {
     return { ...this.#ownFiles, logSummary: this.#replicaState() };
   }
 

@@ -6,28 +6,28 @@ import type { ServerStatus } from "../../../proto/raft.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MEMBER_STARTING_ERROR_REASON } from "../../leader-proxy/server-clients.ts";
-import { MAX_SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
-import { OpenPorts } from "../open-ports.ts";
-import type { MemberOptions, MemberProcess } from "../options.ts";
+import { ListeningPorts } from "../open-ports.ts";
+import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";
 import { createMemberComponents } from "../server.ts";
 import { IncomingClusterCalls } from "./facts/callers.ts";
 import { REPLICA_STATE_FILE } from "./facts/survey.ts";
 import type { PeerState } from "./model/facts.ts";
 import { type Intent, prefersExistingCluster } from "./model/intent.ts";
-import { type NewServer, serveStartupHandlers } from "./steps/new-server.ts";
-import { readFileHandler } from "../../api/peer/member-files.ts";
+import { type MemberSetupContext, serveStartupHandlers } from "./steps/new-server.ts";
+import { createReadFileRpcHandler } from "../../api/peer/member-files.ts";
 
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 export class StartingMember {
-  readonly options: MemberOptions;
-  readonly ports: OpenPorts;
+  readonly options: ServerOptionsWithoutId;
+  readonly ports: ListeningPorts;
   readonly incomingClusterCalls: IncomingClusterCalls;
   /** The addresses under which a cluster may list the member. */
   readonly ownAddresses: readonly string[];
@@ -39,15 +39,15 @@ export class StartingMember {
    */
   servesFilesToPeers = false;
   #id: MemberId;
-  #components: MemberProcess | null = null;
+  #components: MemberComponents | null = null;
   /** The state reported to peers. Null while the ports are closed, or are being used by a startup step such as a bootstrap. */
-  #reportedState: PeerState | null = null;
+  #stateReportedToPeers: PeerState | null = null;
   #waitReason = "it is looking for its cluster";
 
-  constructor(options: MemberOptions) {
+  constructor(options: ServerOptionsWithoutId) {
     const { intent, system, dialer } = options;
     this.options = options;
-    this.ports = new OpenPorts(system);
+    this.ports = new ListeningPorts(system);
     this.incomingClusterCalls = new IncomingClusterCalls(system.clock, dialer.network.resolver);
     this.ownAddresses = intent.kind === "manual" ? intent.ownAddresses : [intent.self.address];
     this.#id = bootstrapMemberId(intent);
@@ -57,7 +57,7 @@ export class StartingMember {
    * Returns the process's components, and recreates them if the id has changed: a joining member learns its id from the
    * cluster.
    */
-  getOrCreateComponents(id: MemberId = this.#id): MemberProcess {
+  getOrCreateComponents(id: MemberId = this.#id): MemberComponents {
     if (this.#components === null || id !== this.#id) {
       this.unwatchCertificates();
       this.#id = id;
@@ -79,7 +79,7 @@ export class StartingMember {
   }
 
   /** Returns what the steps need to create or change the files of member `id`. */
-  stepDependencies(id: MemberId = this.#id): NewServer & MemberProcess {
+  dependenciesForStartupStep(id: MemberId = this.#id): MemberSetupContext & MemberComponents {
     const { peerListenOptions, stateDirectory, system } = this.options;
     const fs = system.createFileSystem();
     const reserve = new DiskReserve(fs, serverPaths(stateDirectory, id).directory, () =>
@@ -98,52 +98,59 @@ export class StartingMember {
    * Starts answering surveys with `peerState`, and opens the ports if necessary. `why` is shown in errors such as
    * "server 1 waits: <why>". Rejects with RaftKvError "io" if a port cannot be opened.
    */
-  async reportStateToPeers(
+  async startAnsweringPeerSurveys(
     peerState: PeerState,
     further: PeerHandlers,
     why: string = this.#waitReason,
   ): Promise<void> {
-    const wasAnswering = this.#reportedState !== null;
-    this.#reportedState = peerState;
+    const wasAnswering = this.#stateReportedToPeers !== null;
+    this.#stateReportedToPeers = peerState;
     this.#waitReason = why;
     if (wasAnswering) return;
     const handlers: PeerHandlers = {
       ...further,
-      ...this.clusterDetectionHandlers(),
+      ...this.handlersToDetectExistingCluster(),
       Status: async () => this.#handleStatusRpc(),
       ReadFile: async (request, call) => {
-        const replica = this.#reportedState?.kind === "holder" ? this.#reportedState : null;
+        const replica = this.#stateReportedToPeers?.kind === "holder" ? this.#stateReportedToPeers : null;
         if (replica !== null && request.name === REPLICA_STATE_FILE)
           return { data: encodeTextRecord(JSON.stringify(replica)) };
-        const { fs, stateDirectory, id, authenticator } = this.stepDependencies();
+        const { fs, stateDirectory, id, authenticator } = this.dependenciesForStartupStep();
         if (replica === null || !this.servesFilesToPeers)
           throw new RaftKvError("unavailable", `server ${id} supplies no files`);
         if (!authenticator.isFromServer(call))
           throw new RaftKvError("permissionDenied", "only a member may read these files");
-        return readFileHandler(fs, serverPaths(stateDirectory, id), replica.clusterId)(request, call);
+        return createReadFileRpcHandler(
+          fs,
+          serverPaths(stateDirectory, id),
+          replica.clusterId,
+        )(request, call);
       },
     };
-    await serveStartupHandlers(this.stepDependencies(), this.ports, handlers, () => this.#whyWaiting).catch(
-      (error: unknown) => {
-        this.#reportedState = null;
-        throw error;
-      },
-    );
+    await serveStartupHandlers(
+      this.dependenciesForStartupStep(),
+      this.ports,
+      handlers,
+      () => this.#whyWaiting,
+    ).catch((error: unknown) => {
+      this.#stateReportedToPeers = null;
+      throw error;
+    });
   }
 
-  clusterDetectionHandlers(): PeerHandlers {
+  handlersToDetectExistingCluster(): PeerHandlers {
     return prefersExistingCluster(this.options.intent)
       ? this.incomingClusterCalls.handlers(this.ownAddresses)
       : {};
   }
 
   /** Stops reporting the state of the files to peers, because a startup action is about to change the files. */
-  stopReportingState(): void {
-    this.#reportedState = null;
+  stopReportingFileStateToPeers(): void {
+    this.#stateReportedToPeers = null;
   }
 
   get #whyWaiting(): string {
-    return this.#reportedState === null ? "is starting" : `waits: ${this.#waitReason}`;
+    return this.#stateReportedToPeers === null ? "is starting" : `waits: ${this.#waitReason}`;
   }
 
   /**
@@ -151,7 +158,7 @@ export class StartingMember {
    * cluster id, so peers conclude that the member's data is lost.
    */
   #handleStatusRpc(): Partial<ServerStatus> {
-    const kind = this.#reportedState?.kind;
+    const kind = this.#stateReportedToPeers?.kind;
     if (kind !== "empty" && kind !== "stopped")
       throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], MEMBER_STARTING_ERROR_REASON);
     const role = kind === "empty" ? "waiting" : "stopped";
@@ -159,7 +166,7 @@ export class StartingMember {
       id: this.#id,
       role,
       waitingAt: this.ownAddresses[0] ?? "",
-      supportedVersion: MAX_SUPPORTED_VERSION,
+      supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
     };
   }
 }

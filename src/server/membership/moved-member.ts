@@ -13,9 +13,9 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { waitForNextPoll, type Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
-import { probe, callMemberOnce } from "../../net/probe.ts";
+import { probeMember, callMemberOnce } from "../../net/probe.ts";
 
-const ANNOUNCE_INTERVAL_MS = 1000;
+const ANNOUNCE_PEER_URL_INTERVAL_MS = 1000;
 const RPC_TIMEOUT_MS = 1000;
 
 /** Reports this member's unlisted peer URL to the others, until `stop` is aborted. */
@@ -33,14 +33,15 @@ export async function announceNewPeerUrl(
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
-  for (; !stop.aborted; await waitForNextPoll(clock, ANNOUNCE_INTERVAL_MS)) {
+  for (; !stop.aborted; await waitForNextPoll(clock, ANNOUNCE_PEER_URL_INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
     const url = peerUrlToAnnounce(urls.advertisedUrls, self.urls);
     if (url === null) continue;
     if (
-      (await probe(authenticator.dialer, self.address, id, clusterId, RPC_TIMEOUT_MS)).kind === "answered"
+      (await probeMember(authenticator.dialer, self.address, id, clusterId, RPC_TIMEOUT_MS)).kind ===
+      "answered"
     ) {
       answeredAt = self.address;
       continue;

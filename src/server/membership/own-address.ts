@@ -7,10 +7,10 @@ import { askAll, successfulAnswers } from "../../base/ask-all.ts";
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { splitAddress } from "../../net/grpc/client/client-socket.ts";
-import type { Addresses } from "../../net/member-addresses.ts";
+import type { MemberAddressBook } from "../../net/member-addresses.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
+import { findMemberById } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { askStatus, callMemberOnce } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
@@ -31,7 +31,7 @@ export class DuplicateMemberError extends RaftKvError {
 interface AddressCheckContext {
   readonly clock: Clock;
   readonly node: Pick<Node, "status">;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
   readonly authenticator: Authenticator;
   readonly clusterId: string;
   readonly processId: string;
@@ -53,7 +53,7 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
     await pause(clock, confirmed === null ? ADDRESS_CHECK_INTERVAL_MS : 10 * ADDRESS_CHECK_INTERVAL_MS)
   ) {
     const { id, configuration } = node.status();
-    const self = memberOf(configuration, id);
+    const self = findMemberById(configuration, id);
     // Skip a cluster of one, where a duplicate disturbs no other member.
     if (self === null || configuration.length === 1 || addresses.dialAddress(self) === confirmed) continue;
     const address = addresses.dialAddress(self);
@@ -95,7 +95,7 @@ async function ownerOfAddress(
   const address = addresses.advertisedAddress(owner);
   // There is no conflict if the cluster has assigned the address to this member while it was down.
   const isGiven = successfulAnswers(outcomes).some(
-    (status) => memberOf(status?.members ?? [], self.id)?.address === address,
+    (status) => findMemberById(status?.members ?? [], self.id)?.address === address,
   );
   return isGiven ? null : owner;
 }
@@ -114,7 +114,7 @@ function reportSwappedAddresses(
     `The cluster lists server ${self.id} at ${addresses.advertisedAddress(self)}`;
   const advice = "check whether their data directories or their addresses are swapped";
   const { resolver } = authenticator.dialer.network;
-  if ([self, owner].every((each) => resolver.isAddress(splitAddress(addresses.dialAddress(each)).host)))
+  if ([self, owner].every((each) => resolver.needsNoLookup(splitAddress(addresses.dialAddress(each)).host)))
     throw new RaftKvError("failedPrecondition", `${found}: ${advice}`);
   log.warn(`${found}. DNS may be out of date. If it is not, ${advice}`);
 }

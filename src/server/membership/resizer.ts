@@ -7,9 +7,9 @@ import type { Members } from "../../api/members.ts";
 import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
+import { findMemberById, votersOf } from "../../engine/raft/configuration.ts";
 import { probeAll } from "../../net/probe.ts";
-import type { MemberProcess } from "../options.ts";
+import type { MemberComponents } from "../options.ts";
 import { writeMembershipRecord, type StateLocation } from "../lifecycle/facts/own-files.ts";
 import type { AutoJoinSettings, PlatformState } from "../lifecycle/model/platform.ts";
 import {
@@ -18,10 +18,10 @@ import {
   mayServeClients,
   nextResize,
   type MemberResizeStatus,
-  type WantedSize,
+  type DesiredMemberCount,
 } from "./resizing.ts";
-import { readPlatformWithTimeout } from "../lifecycle/facts/observer.ts";
-import type { MembershipRecord, OwnFiles, PeerSurvey } from "../lifecycle/model/facts.ts";
+import { readPlatformStateWithTimeout } from "../lifecycle/facts/observer.ts";
+import type { OwnMembershipRecord, OwnFiles, PeerSurvey } from "../lifecycle/model/facts.ts";
 
 /** The interval between two reads of the platform's desired size. */
 const PLATFORM_POLL_MS = 2000;
@@ -49,36 +49,36 @@ const TOO_FEW_VOTERS_MESSAGE =
 const JOINING_MESSAGE = "this member serves when it has joined, and a new cluster when it has its voters";
 const LEAVING_MESSAGE = "this member is leaving its cluster";
 
-export class Resizer {
-  readonly #memberProcess: MemberProcess;
+export class ClusterResizer {
+  readonly #memberComponents: MemberComponents;
   readonly #autoJoinSettings: AutoJoinSettings;
   readonly #clock: Clock;
   readonly #stateLocation: StateLocation;
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusterIds: readonly string[];
-  #membershipRecord: MembershipRecord;
+  #membershipRecord: OwnMembershipRecord;
   /**
    * Callbacks that reopen the client gate, which is closed while the member joins or leaves. Each is null unless the
    * gate was closed for that reason.
    */
-  #reopenGateAfterJoin: (() => void) | null = null;
-  #reopenGateIfStaying: (() => void) | null = null;
+  #admitClientsAfterJoin: (() => void) | null = null;
+  #admitClientsIfRemovalCancelled: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
-  #desiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
+  #lastChangeOfDesiredSize: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
   #nextFewVotersWarningAtMs: number | null = null;
 
   /** If the member has never served, closes the client gate until it has joined. */
   constructor(
-    server: MemberProcess,
+    server: MemberComponents,
     autoJoin: AutoJoinSettings,
     place: StateLocation,
     own: OwnFiles,
     node: Node,
     members: Members,
   ) {
-    this.#memberProcess = server;
+    this.#memberComponents = server;
     this.#autoJoinSettings = autoJoin;
     this.#clock = server.system.clock;
     this.#stateLocation = place;
@@ -86,13 +86,13 @@ export class Resizer {
     this.#members = members;
     this.#formerClusterIds = own.formerClusters;
     this.#membershipRecord = own;
-    if (own.standing === "new") this.#reopenGateAfterJoin = server.gate.close(JOINING_MESSAGE);
-    server.gate.mayBeReadyAsLearner = autoJoin.platform !== null;
+    if (own.standing === "new") this.#admitClientsAfterJoin = server.clientGate.close(JOINING_MESSAGE);
+    server.clientGate.allowsLearnerToReportReady = autoJoin.platform !== null;
   }
 
   /** How often the caller should call `reconcileWithPlatform`; null for the default interval. */
   get reconcileIntervalMs(): number | null {
-    if (this.#membershipRecord.standing === "new" || this.#reopenGateIfStaying !== null)
+    if (this.#membershipRecord.standing === "new" || this.#admitClientsIfRemovalCancelled !== null)
       return JOIN_OR_LEAVE_POLL_MS;
     return this.#autoJoinSettings.platform === null ? null : PLATFORM_POLL_MS;
   }
@@ -107,12 +107,12 @@ export class Resizer {
   }: Pick<PeerSurvey, "platformState" | "memberLookupFailure">): Promise<void> {
     this.#updateDesiredSize(platformState, memberLookupFailure);
     if (this.#node.status().role === "leader") {
-      if (platformState?.record === null) await this.#recreateClusterRecord().catch(nullIfRaftKvError);
-      if (this.#recordedMultiVoterIndex(platformState) === 0)
-        await this.#recordMultiVoterIndex(platformState).catch(nullIfRaftKvError);
+      if (platformState?.clusterRecord === null) await this.#recreateClusterRecord().catch(nullIfRaftKvError);
+      if (this.#recordedLogIndexOfClusterGrowth(platformState) === 0)
+        await this.#recordLogIndexOfClusterGrowth(platformState).catch(nullIfRaftKvError);
       while (await this.#resize());
     }
-    await this.#updateClientGate(this.#desiredSizeOf(platformState));
+    await this.#admitOrRefuseClients(this.#desiredSizeOf(platformState));
   }
 
   /**
@@ -121,21 +121,21 @@ export class Resizer {
    */
   async waitForScaleDownRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
-    const { log, gate } = this.#memberProcess;
+    const { log, clientGate } = this.#memberComponents;
     const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
     await this.#readPlatform();
-    if (!this.#mustStayForScaleDown()) return;
+    if (!this.#isNeededToFinishScaleDown()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    this.#reopenGateIfStaying ??= gate.close(LEAVING_MESSAGE);
+    this.#admitClientsIfRemovalCancelled ??= clientGate.close(LEAVING_MESSAGE);
     for (; clock.nowMs() < endMs; await pause(clock, JOIN_OR_LEAVE_POLL_MS)) {
-      if (isRemoved() || !this.#mustStayForScaleDown()) return;
+      if (isRemoved() || !this.#isNeededToFinishScaleDown()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
   }
 
-  #mustStayForScaleDown(): boolean {
-    const size = this.#desiredSize?.wanted ?? null;
+  #isNeededToFinishScaleDown(): boolean {
+    const size = this.#lastChangeOfDesiredSize?.wanted ?? null;
     const { peers, self } = this.#autoJoinSettings;
     const { configurationIndex, commitIndex } = this.#node.status();
     if (!isBeyondDesiredSize({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
@@ -149,7 +149,7 @@ export class Resizer {
   async #readPlatform(): Promise<PlatformState | null> {
     const { platform } = this.#autoJoinSettings;
     const answer =
-      platform && (await readPlatformWithTimeout(platform, this.#clock).catch(raftKvErrorOrRethrow));
+      platform && (await readPlatformStateWithTimeout(platform, this.#clock).catch(raftKvErrorOrRethrow));
     const view = answer instanceof RaftKvError ? null : answer;
     this.#updateDesiredSize(view, answer instanceof RaftKvError ? answer.message : "");
     return view;
@@ -158,22 +158,24 @@ export class Resizer {
   #updateDesiredSize(view: PlatformState | null, reason: string): void {
     const wanted = this.#desiredSizeOf(view);
     if (wanted === null && !this.#isPlatformDown)
-      this.#memberProcess.log.warn("the wanted size cannot be read, so the cluster keeps its members", {
+      this.#memberComponents.log.warn("the wanted size cannot be read, so the cluster keeps its members", {
         reason,
       });
     this.#isPlatformDown = wanted === null;
-    if (wanted === null || wanted === this.#desiredSize?.wanted) return;
-    this.#desiredSize = { wanted, sinceMs: this.#clock.nowMs() };
+    if (wanted === null || wanted === this.#lastChangeOfDesiredSize?.wanted) return;
+    this.#lastChangeOfDesiredSize = { wanted, sinceMs: this.#clock.nowMs() };
     if (
       this.#membersForResize().some(
         (member) => isBeyondDesiredSize(member, wanted) && !shouldBeRemoved(member, wanted),
       )
     )
-      this.#memberProcess.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
+      this.#memberComponents.log.warn("a cluster never shrinks below three voters: scale back to 3", {
+        wanted,
+      });
   }
 
-  #desiredSizeOf(view: PlatformState | null): WantedSize {
-    return this.#autoJoinSettings.platform === null ? Infinity : (view?.wantedSize ?? null);
+  #desiredSizeOf(view: PlatformState | null): DesiredMemberCount {
+    return this.#autoJoinSettings.platform === null ? Infinity : (view?.desiredMemberCount ?? null);
   }
 
   /**
@@ -189,11 +191,13 @@ export class Resizer {
         replaced: this.#formerClusterIds,
       })
     )
-      this.#memberProcess.log.info("recorded the running cluster", { clusterId });
+      this.#memberComponents.log.info("recorded the running cluster", { clusterId });
   }
 
-  #recordedMultiVoterIndex(view: PlatformState | null): number {
-    return view?.record?.clusterId === this.#membershipRecord.clusterId ? (view.record.grownAt ?? 0) : 0;
+  #recordedLogIndexOfClusterGrowth(view: PlatformState | null): number {
+    return view?.clusterRecord?.clusterId === this.#membershipRecord.clusterId
+      ? (view.clusterRecord.grownAt ?? 0)
+      : 0;
   }
 
   /**
@@ -203,30 +207,30 @@ export class Resizer {
    *
    * Only a committed index is recorded, because even up-to-date files may lack an uncommitted entry.
    */
-  async #recordMultiVoterIndex(view: PlatformState | null): Promise<boolean> {
+  async #recordLogIndexOfClusterGrowth(view: PlatformState | null): Promise<boolean> {
     const { platform } = this.#autoJoinSettings;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
-    if (platform === null || this.#recordedMultiVoterIndex(view) >= grownAt) return true;
-    if (view?.record?.clusterId !== this.#membershipRecord.clusterId) return false;
+    if (platform === null || this.#recordedLogIndexOfClusterGrowth(view) >= grownAt) return true;
+    if (view?.clusterRecord?.clusterId !== this.#membershipRecord.clusterId) return false;
     if (votersOf(configuration).length < 2 || grownAt > commitIndex) return false;
-    return platform.compareAndSwapRecord(view.record, { ...view.record, grownAt });
+    return platform.compareAndSwapRecord(view.clusterRecord, { ...view.clusterRecord, grownAt });
   }
 
-  async #updateClientGate(size: WantedSize): Promise<void> {
+  async #admitOrRefuseClients(size: DesiredMemberCount): Promise<void> {
     const self = this.#membersForResize().find(({ id }) => id === this.#membershipRecord.id);
     if (self === undefined) return;
     if (shouldBeRemoved(self, size)) {
-      this.#reopenGateIfStaying ??= this.#memberProcess.gate.close(LEAVING_MESSAGE);
+      this.#admitClientsIfRemovalCancelled ??= this.#memberComponents.clientGate.close(LEAVING_MESSAGE);
       return;
     }
-    this.#reopenGateIfStaying?.();
-    this.#reopenGateIfStaying = null;
+    this.#admitClientsIfRemovalCancelled?.();
+    this.#admitClientsIfRemovalCancelled = null;
     const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
     if (this.#membershipRecord.standing !== "new" || abstains || configurationIndex > commitIndex) return;
     if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#warnOfTooFewVoters();
     this.#membershipRecord = { ...this.#membershipRecord, standing: "member" };
     await writeMembershipRecord(this.#stateLocation, this.#membershipRecord).catch(nullIfRaftKvError);
-    this.#reopenGateAfterJoin?.();
+    this.#admitClientsAfterJoin?.();
   }
 
   #warnOfTooFewVoters(): void {
@@ -234,7 +238,7 @@ export class Resizer {
     this.#nextFewVotersWarningAtMs ??= nowMs + FEW_VOTERS_WARNING_INTERVAL_MS;
     if (nowMs < this.#nextFewVotersWarningAtMs || this.#node.status().role !== "leader") return;
     this.#nextFewVotersWarningAtMs = nowMs + FEW_VOTERS_WARNING_INTERVAL_MS;
-    this.#memberProcess.log.warn(TOO_FEW_VOTERS_MESSAGE, {
+    this.#memberComponents.log.warn(TOO_FEW_VOTERS_MESSAGE, {
       joined: this.#members.list().map(({ address }) => address),
     });
   }
@@ -244,9 +248,10 @@ export class Resizer {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
     const listed = this.#membersForResize();
     // Skip the Status calls to all members if no membership change would be due even with all of them caught up.
-    if (role !== "leader" || nextResize(listed, id, this.#desiredSize?.wanted ?? null) === null) return false;
+    if (role !== "leader" || nextResize(listed, id, this.#lastChangeOfDesiredSize?.wanted ?? null) === null)
+      return false;
     const statuses = await probeAll(
-      this.#memberProcess,
+      this.#memberComponents,
       configuration,
       this.#membershipRecord.clusterId,
       STATUS_TIMEOUT_MS,
@@ -260,7 +265,7 @@ export class Resizer {
         status.lastLogIndex + MAX_LEARNER_LAG_ENTRIES >= commitIndex;
       return {
         ...member,
-        isCaughtUp: member.id === id || (keepsUp && memberOf(unstarted, member.id) === null),
+        isCaughtUp: member.id === id || (keepsUp && findMemberById(unstarted, member.id) === null),
       };
     });
     const view = await this.#readPlatform();
@@ -269,16 +274,17 @@ export class Resizer {
     // can commit without the first voter. The record keeps that voter from later starting alone from an old copy of its
     // files, which would lose those writes.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
-    if (addsThird && !(await this.#recordMultiVoterIndex(view))) return false;
+    if (addsThird && !(await this.#recordLogIndexOfClusterGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
-    const isDraining = this.#clock.nowMs() < (this.#desiredSize?.sinceMs ?? 0) + REMOVAL_DRAIN_DELAY_MS;
+    const isDraining =
+      this.#clock.nowMs() < (this.#lastChangeOfDesiredSize?.sinceMs ?? 0) + REMOVAL_DRAIN_DELAY_MS;
     if (change.kind === "remove" && isDraining) return false;
     if (change.kind === "remove") preventMemberIdReuse({ node: this.#node }, change.id);
     const outcome = await (change.kind === "transfer"
       ? this.#node.transferLeadership(change.id)
       : this.#node.changeConfiguration({ kind: change.kind, id: change.id }));
     const fields = { change: change.kind, id: change.id, outcome };
-    this.#memberProcess.log.info(
+    this.#memberComponents.log.info(
       outcome.kind === "done" ? "resizing the cluster" : "resizing has to wait",
       fields,
     );
@@ -290,7 +296,7 @@ export class Resizer {
     const { peers, platform } = this.#autoJoinSettings;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
       const ordinal = platform === null ? null : peers.ordinalOf(address);
-      return { id, ordinal, voter, isAutoPromoted: isSelfJoined || ordinal !== null, isCaughtUp: true };
+      return { id, ordinal, voter, mayBeAutoPromoted: isSelfJoined || ordinal !== null, isCaughtUp: true };
     });
   }
 }
@@ -300,15 +306,18 @@ export class Resizer {
  * answer.
  */
 export async function reasonToRefuseAdmission(
-  { options: { intent }, system }: MemberProcess,
+  { options: { intent }, system }: MemberComponents,
   clusterId: string,
   address: string,
 ): Promise<string | null> {
   if (intent.kind === "manual")
     return 'it runs without --auto-join: add the member with "etcdctl member add"';
   if (intent.platform === null) return null;
-  const { wantedSize, record } = await readPlatformWithTimeout(intent.platform, system.clock);
-  if (record?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
-  const isWanted = (intent.peers.ordinalOf(address) ?? Infinity) < wantedSize;
-  return isWanted ? null : `${address} is not among the ${wantedSize} wanted members`;
+  const { desiredMemberCount, clusterRecord } = await readPlatformStateWithTimeout(
+    intent.platform,
+    system.clock,
+  );
+  if (clusterRecord?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
+  const isWanted = (intent.peers.ordinalOf(address) ?? Infinity) < desiredMemberCount;
+  return isWanted ? null : `${address} is not among the ${desiredMemberCount} wanted members`;
 }

@@ -13,34 +13,34 @@ export interface MemberResizeStatus {
   readonly ordinal: number | null;
   readonly voter: boolean;
   /** Whether the member is promoted automatically. */
-  readonly isAutoPromoted: boolean;
+  readonly mayBeAutoPromoted: boolean;
   /** Whether the member responds, and is up to date enough to vote. */
   readonly isCaughtUp: boolean;
 }
 
 /** The desired number of members: Infinity without a platform, and null if the platform does not respond. */
-export type WantedSize = number | null;
+export type DesiredMemberCount = number | null;
 
 export interface ResizeAction {
   readonly kind: "promote" | "remove" | "transfer";
   readonly id: MemberId;
 }
 
-type MemberPlacement = Pick<MemberResizeStatus, "ordinal" | "voter">;
+type MemberOrdinalAndRole = Pick<MemberResizeStatus, "ordinal" | "voter">;
 
 /**
  * Returns whether a member's pod ordinal is beyond the desired cluster size. Scaling to 0 only stops the cluster, and
  * removes no member.
  */
 export function isBeyondDesiredSize(
-  { ordinal }: Pick<MemberPlacement, "ordinal">,
-  size: WantedSize,
+  { ordinal }: Pick<MemberOrdinalAndRole, "ordinal">,
+  size: DesiredMemberCount,
 ): boolean {
   return size !== null && size > 0 && ordinal !== null && ordinal >= size;
 }
 
 /** Returns whether a member should be removed. Voters with ordinals 0 to 2 are kept, however small the desired size is. */
-export function shouldBeRemoved(member: MemberPlacement, size: WantedSize): boolean {
+export function shouldBeRemoved(member: MemberOrdinalAndRole, size: DesiredMemberCount): boolean {
   return (
     isBeyondDesiredSize(member, size) && (!member.voter || isBeyondDesiredSize(member, MIN_VOTERS_FOR_REJOIN))
   );
@@ -50,11 +50,11 @@ export function shouldBeRemoved(member: MemberPlacement, size: WantedSize): bool
 export function nextResize(
   members: readonly MemberResizeStatus[],
   leaderId: MemberId,
-  size: WantedSize,
+  size: DesiredMemberCount,
 ): ResizeAction | null {
   const voters = members.filter(({ voter }) => voter);
   const staying = members.filter((member) => member.isCaughtUp && !isBeyondDesiredSize(member, size));
-  const [first, second] = staying.filter(({ voter, isAutoPromoted }) => !voter && isAutoPromoted);
+  const [first, second] = staying.filter(({ voter, mayBeAutoPromoted }) => !voter && mayBeAutoPromoted);
   // Two voters tolerate no failure, so promote a second voter only if a third is ready. Once there are two, promote the
   // third even if the platform's desired size is unknown.
   const mayGrow = size !== null && size > 0 && (voters.length > 1 || second !== undefined);
@@ -76,7 +76,7 @@ export function nextResize(
  * Returns whether a new member may begin to serve clients. If the platform wants three or more members, this member
  * must be one of at least three voters, so that even the first writes survive a failure.
  */
-export function mayServeClients(isVoter: boolean, voters: number, size: WantedSize): boolean {
+export function mayServeClients(isVoter: boolean, voters: number, size: DesiredMemberCount): boolean {
   if (size === Infinity || (isVoter && voters >= MIN_VOTERS_FOR_REJOIN)) return true;
   return size !== null && size > 0 && size < MIN_VOTERS_FOR_REJOIN && (isVoter || voters === 1);
 }

@@ -4,14 +4,14 @@
  * Each setup step is chosen from the replicated state alone. A new leader can therefore finish an interrupted setup,
  * and the setup does not run again if an operator later disables authentication.
  */
-import { Passwords } from "../../auth/passwords.ts";
+import { PasswordService } from "../../auth/passwords.ts";
 import { describeError } from "../../base/errors.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import { ROOT_NAME } from "../../engine/kv/log-rules.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { pause } from "../../base/clock.ts";
 import type { Engine } from "../engine.ts";
-import type { MemberProcess } from "../options.ts";
+import type { MemberComponents } from "../options.ts";
 
 const ROOT_SETUP_POLL_MS = 50;
 const ROOT_SETUP_RETRY_MS = 2000;
@@ -27,7 +27,7 @@ const AUTH_REQUIRED_MESSAGE =
  * existed, was restored, or was copied to a standby. Call this before the ports open.
  */
 export function refuseClientsWhileAuthDisabled(
-  { options, gate, log }: MemberProcess,
+  { options, clientGate, log }: MemberComponents,
   { machine, addAppliedListener }: Engine,
 ): void {
   if (!options.requiresAuth) return;
@@ -38,7 +38,7 @@ export function refuseClientsWhileAuthDisabled(
       open = null;
     } else if (open === null) {
       log.info(AUTH_REQUIRED_MESSAGE);
-      open = gate.close(AUTH_REQUIRED_MESSAGE, "client");
+      open = clientGate.close(AUTH_REQUIRED_MESSAGE, "client");
     }
   };
   update();
@@ -47,13 +47,13 @@ export function refuseClientsWhileAuthDisabled(
 
 /** Refuses clients until the user root is set up. Call it before the ports open. */
 export function refuseClientsUntilRootExists(
-  { options, gate }: MemberProcess,
+  { options, clientGate }: MemberComponents,
   { machine, addAppliedListener }: Engine,
 ): void {
   if (options.rootPassword === null || nextRootSetupStep(machine) === null) return;
-  const open = gate.close("a new cluster serves when it has the user root");
+  const open = clientGate.close("a new cluster serves when it has the user root");
   addAppliedListener(() => {
-    if (gate.isClosed && nextRootSetupStep(machine) === null) open();
+    if (clientGate.isClosed && nextRootSetupStep(machine) === null) open();
   });
 }
 
@@ -67,14 +67,14 @@ function nextRootSetupStep({
   clusterInfo,
 }: StateReader): "addUser" | "grantRole" | "enable" | null {
   if (auth.isEnabled || revision > 1 || clusterInfo.standby !== null) return null;
-  if (auth.isInitial) return "addUser";
+  if (auth.hasNeverChanged) return "addUser";
   if (auth.revision === 2 && auth.users.has(ROOT_NAME)) return "grantRole";
   return auth.revision === 3 && auth.isRoot(ROOT_NAME) ? "enable" : null;
 }
 
 /** Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
 export async function setUpRootAuth(
-  { options, system, log }: MemberProcess,
+  { options, system, log }: MemberComponents,
   { node, machine }: Engine,
   checkPeers: () => Promise<void>,
   stop: AbortSignal,
@@ -84,7 +84,7 @@ export async function setUpRootAuth(
   const changeOf = async (kind: NonNullable<ReturnType<typeof nextRootSetupStep>>): Promise<AuthChange> => {
     if (kind === "grantRole") return { kind, user: ROOT_NAME, role: ROOT_NAME };
     if (kind === "enable") return checkPeers().then(() => ({ kind, tokenKey: system.newSecret() }));
-    const passwords = new Passwords(system.clock, system.newSecret(), bcryptCost);
+    const passwords = new PasswordService(system.clock, system.newSecret(), bcryptCost);
     return { kind, user: ROOT_NAME, passwordHash: await passwords.hash(rootPassword) };
   };
   for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, ROOT_SETUP_POLL_MS)) {

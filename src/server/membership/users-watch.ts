@@ -13,16 +13,16 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Engine } from "../engine.ts";
-import type { MemberProcess } from "../options.ts";
+import type { MemberComponents } from "../options.ts";
 import { otherMembersOf } from "../peer-watch.ts";
-import type { Services } from "../services.ts";
-import { decodeUsers } from "../lifecycle/steps/first-users.ts";
+import type { ApiComponents } from "../services.ts";
+import { decodeAuthState } from "../lifecycle/steps/first-users.ts";
 
 /**
  * The timeout for a peer's answer. Client calls wait for these answers at startup, so an unreachable peer delays them
  * by at most this long.
  */
-const ANSWER_TIMEOUT_MS = 2000;
+const PEER_ANSWER_TIMEOUT_MS = 2000;
 const PEER_USERS_POLL_MS = 500;
 const LEADER_POLL_MS = 50;
 
@@ -35,11 +35,11 @@ interface PeerUsersReply {
   readonly users: AuthState | "withheld" | null;
 }
 
-export class PeerAuthPoller {
-  readonly #memberProcess: MemberProcess;
+export class AuthStatePoller {
+  readonly #memberComponents: MemberComponents;
   readonly #node: Node;
   readonly #machine: Engine["machine"];
-  readonly #services: Pick<Services, "users" | "authorizer">;
+  readonly #services: Pick<ApiComponents, "users" | "authorizer">;
   readonly #clusterId: string;
   readonly #firstPollDone = Promise.withResolvers<boolean>();
   readonly #usersByPeer = new Map<MemberId, PeerUsersReply["users"]>();
@@ -50,8 +50,13 @@ export class PeerAuthPoller {
    */
   #cachedDenyAllAuthState: AuthState | null = null;
 
-  constructor(server: MemberProcess, { node, machine }: Engine, services: Services, clusterId: string) {
-    this.#memberProcess = server;
+  constructor(
+    server: MemberComponents,
+    { node, machine }: Engine,
+    services: ApiComponents,
+    clusterId: string,
+  ) {
+    this.#memberComponents = server;
     this.#node = node;
     this.#machine = machine;
     this.#services = services;
@@ -70,18 +75,18 @@ export class PeerAuthPoller {
   pollPeersUntilCaughtUp(stop: AbortSignal): void {
     if (this.#isPollingPeers) return;
     this.#isPollingPeers = true;
-    this.#usePeerUsersUntilCaughtUp(stop)
-      .catch(this.#memberProcess.exitWithError)
+    this.#useUsersFromPeersUntilCaughtUp(stop)
+      .catch(this.#memberComponents.exitWithError)
       .finally(() => (this.#isPollingPeers = false));
   }
 
-  async #usePeerUsersUntilCaughtUp(stop: AbortSignal): Promise<void> {
+  async #useUsersFromPeersUntilCaughtUp(stop: AbortSignal): Promise<void> {
     const caughtUp = new AbortController();
     const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
-    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#memberProcess.exitWithError);
+    this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#memberComponents.exitWithError);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
-      await waitForNextPoll(this.#memberProcess.system.clock, LEADER_POLL_MS);
+      await waitForNextPoll(this.#memberComponents.system.clock, LEADER_POLL_MS);
     // Keep the peers' users during shutdown, because the member still answers calls.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
@@ -108,7 +113,7 @@ export class PeerAuthPoller {
       // follower's report that authentication is disabled is not enough, because that follower may be out of date.
       if (answer.isLeader || this.#services.users.auth.isEnabled) this.#firstPollDone.resolve(true);
     };
-    for (; !stop.aborted; await pause(this.#memberProcess.system.clock, PEER_USERS_POLL_MS)) {
+    for (; !stop.aborted; await pause(this.#memberComponents.system.clock, PEER_USERS_POLL_MS)) {
       await Promise.all(otherMembersOf(this.#node).map(learnFrom));
       if (!stop.aborted) this.#firstPollDone.resolve(true);
     }
@@ -116,19 +121,19 @@ export class PeerAuthPoller {
 
   /** Asks a peer for its users. Resolves to null if a server of another cluster answers. Rejects with RaftKvError. */
   async #fetchPeerUsers(member: Member): Promise<PeerUsersReply | null> {
-    const address = this.#memberProcess.addresses.dialAddress(member);
+    const address = this.#memberComponents.addresses.dialAddress(member);
     const client = new RpcClient(
       "KeyValueStore",
       address,
-      this.#memberProcess.authenticator.privilegedDialer,
+      this.#memberComponents.authenticator.privilegedDialer,
     );
     const [status, check] = await Promise.all([
-      client.call("Status", {}, ANSWER_TIMEOUT_MS),
-      client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS),
+      client.call("Status", {}, PEER_ANSWER_TIMEOUT_MS),
+      client.call("CheckPeer", {}, PEER_ANSWER_TIMEOUT_MS),
     ]).finally(() => client.close());
     if (status.clusterId !== this.#clusterId) return null;
     const isLeader = status.role === "leader";
-    if (check.users !== "") return { isLeader, users: decodeUsers(check.users, address) };
+    if (check.users !== "") return { isLeader, users: decodeAuthState(check.users, address) };
     // Ignore `authEnabled` unless the peer's log is ahead of this member's. A lagging peer may have missed AuthDisable.
     const mayBeAhead = status.lastLogIndex > this.#machine.appliedIndex;
     return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
@@ -141,18 +146,21 @@ export class PeerAuthPoller {
       .filter((each) => each instanceof AuthState)
       .toSorted((a, b) => b.revision - a.revision);
     const wasEnabled = users.auth.isEnabled;
-    users.setTemporaryUsers(newest, reported.includes("withheld") ? this.#denyAllAuthState() : null);
+    users.setAuthOverrides(
+      newest,
+      reported.includes("withheld") ? this.#authStateThatDeniesEveryone() : null,
+    );
     authorizer.onEntriesApplied();
     if (!wasEnabled && users.auth.isEnabled)
-      this.#memberProcess.log.info(
+      this.#memberComponents.log.info(
         "clients need a login: another member reports that authentication is enabled",
       );
   }
 
-  #denyAllAuthState(): AuthState {
+  #authStateThatDeniesEveryone(): AuthState {
     this.#cachedDenyAllAuthState ??= new AuthState({
       revision: 1,
-      tokenKey: this.#memberProcess.system.newSecret(),
+      tokenKey: this.#memberComponents.system.newSecret(),
       users: new Map(),
       roles: new Map(),
     });

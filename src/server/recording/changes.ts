@@ -4,23 +4,27 @@
  */
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
-import { LIMIT_MEASURES } from "../../engine/kv/limits.ts";
+import { LIMIT_KINDS } from "../../engine/kv/limits.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import { type ByteString, decodeUtf8OrNull } from "../../base/byte-string.ts";
 import type { ClusterInfoCommand, Command, CommandStamp } from "../../engine/kv/commands/command.ts";
-import { type ConfigurationChange, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import {
+  type ConfigurationChange,
+  findMemberById,
+  type Configuration,
+} from "../../engine/raft/configuration.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Members } from "../../api/members.ts";
 import { unreachable } from "../../base/assert.ts";
-import { ACCEPTED_DATA_LOSS_PREFIX } from "../../engine/node/feed/archive-progress.ts";
+import { ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS } from "../../engine/node/feed/archive-progress.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
 /** Returns the journal event for a command; null for automatic changes. */
 export function journalEventForCommand(
   command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
-  members: Pick<Members, "serverIdOf">,
+  members: Pick<Members, "fromEtcdMemberId">,
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return clusterInfoEvent(command, members);
@@ -72,7 +76,7 @@ function describeAuthChange(change: AuthChange): string {
  */
 function clusterInfoEvent(
   { change, author }: ClusterInfoCommand & CommandStamp,
-  members: Pick<Members, "serverIdOf">,
+  members: Pick<Members, "fromEtcdMemberId">,
 ): NewEvent | null {
   switch (change.kind) {
     case "member":
@@ -85,13 +89,13 @@ function clusterInfoEvent(
         : null;
     case "alarm": {
       const cause = change.alarm.type === CORRUPT_ALARM ? "CORRUPT" : "NOSPACE";
-      const member = members.serverIdOf(BigInt(change.alarm.member));
+      const member = members.fromEtcdMemberId(BigInt(change.alarm.member));
       const text = `${member === null ? "the cluster " : ""}${change.isActive ? "has" : "no longer has"} the alarm ${cause}`;
       return { kind: change.isActive ? "alarmRaised" : "alarmEnded", member, cause, text };
     }
     case "limit": {
       const { limit } = change;
-      const amounts = LIMIT_MEASURES.flatMap((measure) =>
+      const amounts = LIMIT_KINDS.flatMap((measure) =>
         measure in limit ? `${measure} ${limit[measure]}` : [],
       );
       const text = `the limit of ${limit.scope} ${quoted(limit.name)} was set${limit.isDryRun ? " for a dry run" : ""}: ${amounts.join(", ")}`;
@@ -105,8 +109,8 @@ function clusterInfoEvent(
       return {
         kind: "backupChanged",
         member: null,
-        text: change.name.startsWith(ACCEPTED_DATA_LOSS_PREFIX)
-          ? `the loss of cluster ${quoted(change.name.slice(ACCEPTED_DATA_LOSS_PREFIX.length))} was accepted`
+        text: change.name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS)
+          ? `the loss of cluster ${quoted(change.name.slice(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS.length))} was accepted`
           : `the archive ${quoted(change.name)} was ${change.isExpected ? "added" : "given up"}`,
       };
     case "standby":
@@ -127,7 +131,7 @@ export type MemberChangeEvent = readonly [
 /** Describes the difference between two configurations, which is at most one member. Returns null if they are equal. */
 export function membershipChangeEvent(before: Configuration, after: Configuration): MemberChangeEvent | null {
   for (const { id: member, address, voter, incarnation } of after) {
-    const earlier = memberOf(before, member);
+    const earlier = findMemberById(before, member);
     if (earlier === null)
       return ["add", { kind: "added", member, text: `was added${address === "" ? "" : ` at ${address}`}` }];
     if (incarnation !== earlier.incarnation)
@@ -135,7 +139,7 @@ export function membershipChangeEvent(before: Configuration, after: Configuratio
     if (voter && !earlier.voter) return ["promote", { kind: "promoted", member, text: "became a voter" }];
     if (address !== earlier.address) return ["move", { kind: "moved", member, text: `moved to ${address}` }];
   }
-  const gone = before.find(({ id }) => memberOf(after, id) === null);
+  const gone = before.find(({ id }) => findMemberById(after, id) === null);
   return gone === undefined ? null : ["remove", { kind: "removed", member: gone.id, text: "was removed" }];
 }
 

@@ -1,20 +1,20 @@
 /** Records journal events for disk problems, clock jumps, process pauses and the health of continuous backups. */
 import { formatEventDuration } from "../../api/journal/event-texts.ts";
-import { archiveWarnings, archiveGapNote } from "../../health/archives.ts";
+import { archiveWarnings, describeArchiveGap } from "../../health/archives.ts";
 import type { RecorderDependencies } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 
-export const RECORDER_POLL_MS = 500;
+export const JOURNAL_RECORDER_POLL_MS = 500;
 /** The smallest clock jump or process pause that is recorded. */
 const MIN_CLOCK_JUMP_MS = 2000;
 /**
  * How long a new state must last before it is recorded. This prevents flapping, for example when a deletion briefly
  * frees space on a full disk, or while a backup agent looks for a new leader.
  */
-const CONDITION_DEBOUNCE_MS = 5000;
+const HEALTH_CHANGE_DEBOUNCE_MS = 5000;
 
-export class ConditionRecorder {
+export class HealthChangeRecorder {
   readonly #dependencies: RecorderDependencies;
   #lastPollMonotonicMs: number;
   #lastPollWallClockMs: number;
@@ -59,14 +59,15 @@ export class ConditionRecorder {
     if (diskFull || node.health.isDiskNearlyFull) this.#recordFullDisk();
     else if (
       this.#diskLastFullAtMs !== null &&
-      (isLast || clock.nowMs() - this.#diskLastFullAtMs >= CONDITION_DEBOUNCE_MS)
+      (isLast || clock.nowMs() - this.#diskLastFullAtMs >= HEALTH_CHANGE_DEBOUNCE_MS)
     ) {
-      const atMs = Math.min(this.#diskLastFullAtMs + RECORDER_POLL_MS, clock.nowMs());
+      const atMs = Math.min(this.#diskLastFullAtMs + JOURNAL_RECORDER_POLL_MS, clock.nowMs());
       journal.record({ kind: "diskHasSpace", atMs, text: "has free disk space again" });
       this.#diskLastFullAtMs = null;
     }
     if (role === "leader")
-      for (const archive of node.logFeed.archiveProgress.statuses()) this.#pollArchive(archive);
+      for (const archive of node.logFeed.archiveProgress.statuses())
+        this.#recordArchiveStateIfChanged(archive);
     else this.#lastStateByArchive.clear();
   }
 
@@ -88,7 +89,7 @@ export class ConditionRecorder {
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }
-    if (elapsedMs >= RECORDER_POLL_MS + MIN_CLOCK_JUMP_MS) {
+    if (elapsedMs >= JOURNAL_RECORDER_POLL_MS + MIN_CLOCK_JUMP_MS) {
       const text = `did not run for about ${formatEventDuration(elapsedMs)}: its process was paused, or had no CPU time`;
       journal.record({
         kind: "paused",
@@ -100,16 +101,16 @@ export class ConditionRecorder {
     [this.#lastPollMonotonicMs, this.#lastPollWallClockMs] = [nowMs, timeOfDayMs];
   }
 
-  #pollArchive(archive: ArchiveStatus): void {
+  #recordArchiveStateIfChanged(archive: ArchiveStatus): void {
     const { journal, clock } = this.#dependencies;
     const subject = `The archive ${archive.name}`.trim();
-    const gap = archiveGapNote(archive);
+    const gap = describeArchiveGap(archive);
     const [cause, text] =
       archiveWarnings(archive)[0] ?? (gap === null ? ["", `${subject} is up to date.`] : ["backupGap", gap]);
     const seen = this.#lastStateByArchive.get(archive.name);
     if (seen?.cause !== cause)
       return void this.#lastStateByArchive.set(archive.name, { cause, sinceMs: clock.nowMs() });
-    if (clock.nowMs() - seen.sinceMs < CONDITION_DEBOUNCE_MS) return;
+    if (clock.nowMs() - seen.sinceMs < HEALTH_CHANGE_DEBOUNCE_MS) return;
     // Skip the event if an earlier leader has already recorded this state.
     if (journal.events.findLast((event) => event.text.startsWith(`${subject} `))?.cause !== cause)
       journal.record({

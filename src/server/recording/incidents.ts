@@ -7,21 +7,21 @@ import { DAY_MS } from "../../base/time.ts";
 import { resolve } from "node:path";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { System } from "../system.ts";
+import type { OperatingSystem } from "../system.ts";
 import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
 /**
  * How long `raftkv check` keeps reporting an address conflict after the last Claim RPC. Another cluster that lists a
  * member at this address sends that RPC every five seconds.
  */
-const ADDRESS_CONFLICT_TTL_MS = 15_000;
+const REPORT_ADDRESS_CONFLICT_FOR_MS = 15_000;
 
-const IGNORED_RESTORE_TEXTS = {
+const TEXTS_FOR_RESTORE_WITHOUT_EFFECT = {
   flag: "was started with --restore, but rejoined the running cluster: nothing was restored",
   retired: "was started with files from before a rejoin, and set them aside: nothing was restored from them",
 } as const;
 
-type IgnoredRestoreCause = keyof typeof IGNORED_RESTORE_TEXTS;
+type WhyRestoreHadNoEffect = keyof typeof TEXTS_FOR_RESTORE_WITHOUT_EFFECT;
 
 const DATA_LOSS_START_KINDS: ReadonlySet<string> = new Set([
   "replacedCluster",
@@ -38,24 +38,24 @@ export interface DirectoryNeedingReview {
   readonly kind: "writes" | "lostEnd";
 }
 
-export class Incidents {
+export class IncidentTracker {
   /** Lists the set-aside directories that need an operator. set-aside-keeper.ts installs it. */
   directoriesNeedingReview: () => readonly DirectoryNeedingReview[] = () => [];
   /** What the operator should do about a missing leader; null without --auto-join. */
   recoveryAdvice: string | null = null;
   /** The last recovery order that this member has invalidated; "" if there is none. */
-  invalidatedRecoveryOrder = "";
+  invalidatedRecoveryOrderText = "";
   forcedStartMarkerPath = "";
   readonly #journal: Journal;
-  readonly #system: Pick<System, "clock" | "timeOfDay">;
+  readonly #system: Pick<OperatingSystem, "clock" | "timeOfDay">;
   /** The wall-clock times of the crashes since the last clean stop. */
   #crashTimesMs: readonly number[] = [];
-  #ignoredRestore: { readonly cause: IgnoredRestoreCause; readonly atMs: number } | null = null;
+  #lastRestoreWithoutEffect: { readonly cause: WhyRestoreHadNoEffect; readonly atMs: number } | null = null;
   #conflictingCluster:
     (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
-  #lastStartWithPossibleLoss: JournalEvent | undefined;
+  #lastStartupThatMayHaveLostData: JournalEvent | undefined;
 
-  constructor(journal: Journal, system: Pick<System, "clock" | "timeOfDay">) {
+  constructor(journal: Journal, system: Pick<OperatingSystem, "clock" | "timeOfDay">) {
     this.#journal = journal;
     this.#system = system;
   }
@@ -66,7 +66,7 @@ export class Incidents {
    */
   loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
-    this.#lastStartWithPossibleLoss = own.findLast(({ kind }) => DATA_LOSS_START_KINDS.has(kind));
+    this.#lastStartupThatMayHaveLostData = own.findLast(({ kind }) => DATA_LOSS_START_KINDS.has(kind));
     this.#crashTimesMs = own
       .slice(own.findLastIndex(({ kind }) => kind === "stopped") + 1)
       .filter(({ kind }) => kind === "crashed" || kind === "failed")
@@ -74,9 +74,9 @@ export class Incidents {
   }
 
   /** Records that a restore had no effect, because the member has rejoined its running cluster instead. */
-  recordIgnoredRestore(cause: IgnoredRestoreCause): void {
-    this.#ignoredRestore = { cause, atMs: this.#system.clock.nowMs() };
-    this.#journal.record({ kind: "restoreUndone", cause, text: IGNORED_RESTORE_TEXTS[cause] });
+  recordRestoreWithoutEffect(cause: WhyRestoreHadNoEffect): void {
+    this.#lastRestoreWithoutEffect = { cause, atMs: this.#system.clock.nowMs() };
+    this.#journal.record({ kind: "restoreUndone", cause, text: TEXTS_FOR_RESTORE_WITHOUT_EFFECT[cause] });
   }
 
   /** Records that another cluster lists a member at the address of this one. */
@@ -112,22 +112,22 @@ export class Incidents {
     const isRecent = (timeMs: number): boolean => Math.abs(timeOfDay() - timeMs) < DAY_MS;
     const crashes = this.#crashTimesMs.filter(isRecent).length;
     const { writes, lostEnd } = Object.groupBy(this.directoriesNeedingReview(), ({ kind }) => kind);
-    const { cause, atMs: undoneMs = 0 } = this.#ignoredRestore ?? {};
+    const { cause, atMs: undoneMs = 0 } = this.#lastRestoreWithoutEffect ?? {};
     const { atMs: claimedMs, ...claim } = this.#conflictingCluster ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
-      ...(this.invalidatedRecoveryOrder !== "" && { refusedOrder: this.invalidatedRecoveryOrder }),
+      ...(this.invalidatedRecoveryOrderText !== "" && { refusedOrder: this.invalidatedRecoveryOrderText }),
       ...(this.forcedStartMarkerPath !== "" && { forceMark: this.forcedStartMarkerPath }),
       ...(writes && { setAsideWrites: formatPathsAsLines(writes) }),
       ...(lostEnd && { lostEnds: formatPathsAsLines(lostEnd) }),
-      ...(this.#lastStartWithPossibleLoss &&
-        isRecent(this.#lastStartWithPossibleLoss.timeMs) && {
-          lossyStart: this.#lastStartWithPossibleLoss.kind,
+      ...(this.#lastStartupThatMayHaveLostData &&
+        isRecent(this.#lastStartupThatMayHaveLostData.timeMs) && {
+          lossyStart: this.#lastStartupThatMayHaveLostData.kind,
         }),
       ...(crashes > 0 && { crashes }),
       ...(cause === "flag" && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),
-      ...(clock.nowMs() - claimedMs < ADDRESS_CONFLICT_TTL_MS && claim),
+      ...(clock.nowMs() - claimedMs < REPORT_ADDRESS_CONFLICT_FOR_MS && claim),
     };
   }
 }

@@ -1,5 +1,5 @@
 /** Records elections with their causes, the times without a leader, and the members that a leader cannot reach. */
-import type { Audit } from "../../api/journal/audit.ts";
+import type { ClientActionAuditor } from "../../api/journal/audit.ts";
 import {
   electionCauseText,
   electionText,
@@ -12,7 +12,7 @@ import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
+import { findMemberById } from "../../engine/raft/configuration.ts";
 
 /**
  * After a start, a missing leader is not recorded as an outage for this long, because members seldom start at the same
@@ -23,7 +23,7 @@ const STARTUP_OUTAGE_GRACE_MS = 10_000;
  * If a new leader never reaches a member, that member's outage is dated this long before the election. The journal then
  * lists the outage before the election.
  */
-const OUTAGE_BACKDATE_MS = 10;
+const OUTAGE_DATED_BEFORE_ELECTION_MS = 10;
 const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
   "unreachable",
   "reachable",
@@ -35,7 +35,7 @@ const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
 export interface RecorderDependencies {
   readonly node: Pick<Node, "status" | "health" | "logFeed">;
   readonly journal: Journal;
-  readonly audit: Audit;
+  readonly audit: ClientActionAuditor;
   readonly clock: Clock;
   readonly timeOfDay: () => number;
   /** How long a member must be unreachable, or leaderless, before that counts as an outage. */
@@ -50,7 +50,7 @@ interface LeaderLoss {
   /** The time of the last contact with the leader. */
   readonly lastContactAtMs: number;
   /** When the loss is to be recorded in the journal; Infinity once it has been. */
-  journalDueAtMs: number;
+  recordInJournalAtMs: number;
   event?: JournalEvent;
 }
 
@@ -67,7 +67,7 @@ export class LeadershipRecorder {
    */
   #lastElectionWon: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
-  readonly #isUnreachableByMember = new Map<MemberId, boolean>();
+  readonly #wasUnreachableByFollowerId = new Map<MemberId, boolean>();
 
   constructor(parts: RecorderDependencies) {
     this.#dependencies = parts;
@@ -75,7 +75,7 @@ export class LeadershipRecorder {
     this.#leaderLoss = {
       cause: "start",
       lastContactAtMs: atMs,
-      journalDueAtMs: atMs + Math.max(STARTUP_OUTAGE_GRACE_MS, parts.outageThresholdMs),
+      recordInJournalAtMs: atMs + Math.max(STARTUP_OUTAGE_GRACE_MS, parts.outageThresholdMs),
     };
   }
 
@@ -113,9 +113,9 @@ export class LeadershipRecorder {
     // Polling must detect a lost leader too, because a member that cannot campaign emits no event when it forgets its
     // leader.
     this.#onLeaderLost("silent");
-    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.journalDueAtMs) return;
+    if (this.#leaderLoss === null || clock.nowMs() < this.#leaderLoss.recordInJournalAtMs) return;
     this.#recordLeaderPortClosed();
-    this.#leaderLoss.journalDueAtMs = Infinity;
+    this.#leaderLoss.recordInJournalAtMs = Infinity;
     const text = "had no leader: it reached no majority that could elect one";
     this.#leaderLoss.event = journal.record({
       kind: "noLeader",
@@ -158,16 +158,16 @@ export class LeadershipRecorder {
     const { clock, node, outageThresholdMs } = this.#dependencies;
     const nowMs = clock.nowMs();
     const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderLastSeenAtMs ?? nowMs);
-    this.#leaderLoss ??= { cause, lastContactAtMs: atMs, journalDueAtMs: nowMs + outageThresholdMs };
+    this.#leaderLoss ??= { cause, lastContactAtMs: atMs, recordInJournalAtMs: nowMs + outageThresholdMs };
   }
 
   #onLeaderFound(id: MemberId, term: Term): void {
     const { journal, clock } = this.#dependencies;
-    if (this.#leaderLoss?.journalDueAtMs === Infinity) {
+    if (this.#leaderLoss?.recordInJournalAtMs === Infinity) {
       const text = `has a leader again, after ${formatEventDuration(clock.nowMs() - this.#leaderLoss.lastContactAtMs)}`;
       journal.record({ kind: "leaderFound", text });
       // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
-      if (this.#leaderLoss.event !== undefined) journal.broadcastEvent(this.#leaderLoss.event);
+      if (this.#leaderLoss.event !== undefined) journal.sendEventToPeers(this.#leaderLoss.event);
     } else if (term !== this.#lastKnownLeader?.term) this.#recordLeaderPortClosed();
     [this.#lastKnownLeader, this.#leaderLoss] = [{ id, term }, null];
   }
@@ -199,7 +199,7 @@ export class LeadershipRecorder {
       atMs: nowMs,
       silent: new Map(former !== null && cause === "silent" ? [[former.id, lastContactAtMs]] : []),
     };
-    this.#isUnreachableByMember.clear();
+    this.#wasUnreachableByFollowerId.clear();
     this.#onLeaderFound(node.status().id, term);
   }
 
@@ -213,24 +213,24 @@ export class LeadershipRecorder {
     if (author !== null) return void journal.record({ ...event, ...author });
     const first = journal.storeOrCountRepeat(`resigned ${term} ${cause}`, event);
     if (first === null) return;
-    journal.logEvent(first);
-    journal.broadcastEvent(first);
+    journal.writeEventToLogger(first);
+    journal.sendEventToPeers(first);
   }
 
   #pollFollowers(): void {
     const { node, journal, clock, outageThresholdMs } = this.#dependencies;
     const [nowMs, election] = [clock.nowMs(), this.#lastElectionWon];
     if (election === null) return;
-    for (const [member, { silentMs, hasReplied }] of node.health.followerContacts) {
+    for (const [member, { silentMs, hasReplied }] of node.health.silenceByFollower) {
       const isSilent = silentMs >= outageThresholdMs;
       // Do not report an outage for a member that was just added and has never run.
       if (
         silentMs === Infinity ||
         (!isSilent && !hasReplied) ||
-        isSilent === this.#isUnreachableByMember.get(member)
+        isSilent === this.#wasUnreachableByFollowerId.get(member)
       )
         continue;
-      this.#isUnreachableByMember.set(member, isSilent);
+      this.#wasUnreachableByFollowerId.set(member, isSilent);
       // Skip the event if an earlier leader has already recorded this state.
       if (isSilent === this.#isRecordedAsUnreachable(member)) continue;
       if (isSilent) {
@@ -241,7 +241,7 @@ export class LeadershipRecorder {
           ...(atMs === undefined
             ? {
                 cause: "absent",
-                atMs: election.atMs - OUTAGE_BACKDATE_MS,
+                atMs: election.atMs - OUTAGE_DATED_BEFORE_ELECTION_MS,
                 text: "did not respond to the next leader",
               }
             : { cause: "silent", atMs, text: "stopped responding to the leader" }),
@@ -253,7 +253,7 @@ export class LeadershipRecorder {
 
 function causeOfResigning(node: RecorderDependencies["node"]): ElectionCause {
   const { id, diskStalled, diskFull, hasRecentlyResigned, configuration } = node.status();
-  if (memberOf(configuration, id)?.voter !== true) return "removed";
+  if (findMemberById(configuration, id)?.voter !== true) return "removed";
   if (diskStalled) return "diskStalled";
   if (diskFull || node.health.isDiskNearlyFull) return "diskFull";
   return hasRecentlyResigned ? "unfit" : "transfer";

@@ -2,13 +2,13 @@
 import type { Journal } from "../../api/journal/journal.ts";
 import type { EventKind } from "../../base/observability/event-kinds.ts";
 import { fieldsText, type LogFields } from "../../base/observability/log-line.ts";
-import type { JournalEventChoice, Logger } from "../../base/observability/logger.ts";
+import type { JournalEventKindOverride, Logger } from "../../base/observability/logger.ts";
 
 /** Returns a logger that writes to `log`, and summarises its warnings and errors in the journal. */
 export function journalledLogger(log: Logger, journal: Journal): Logger {
   const logAt =
     (level: "warn" | "error", otherwise: EventKind) =>
-    (message: string, fields: LogFields = {}, kind: JournalEventChoice = otherwise): void => {
+    (message: string, fields: LogFields = {}, kind: JournalEventKindOverride = otherwise): void => {
       log[level](message, fields);
       if (kind === null) return;
       // Warnings with the same `topic` are merged into one journal event. The topic includes these fields so that

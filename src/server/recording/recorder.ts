@@ -9,13 +9,13 @@ import { EVENTS_FILE, serverPaths } from "../../engine/storage/server-files.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { callMemberOnce, probeAll } from "../../net/probe.ts";
 import { journalEventForCommand, membershipChangeEvent } from "./changes.ts";
-import { ConditionRecorder, RECORDER_POLL_MS } from "./conditions.ts";
+import { HealthChangeRecorder, JOURNAL_RECORDER_POLL_MS } from "./conditions.ts";
 import { LeadershipRecorder } from "./leadership.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberFiles } from "../files.ts";
 import type { Members } from "../../api/members.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
-import type { MemberProcess } from "../options.ts";
+import type { MemberComponents } from "../options.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { describeError } from "../../base/errors.ts";
 import { standbyState } from "../../api/native/standby-service.ts";
@@ -32,23 +32,23 @@ const MAX_BROADCASTS_IN_FLIGHT = 16;
 const START_STOP_EVENT_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
 
 export class JournalRecorder {
-  readonly #memberProcess: MemberProcess;
+  readonly #memberComponents: MemberComponents;
   readonly #files: MemberFiles;
   readonly #node: Node;
-  readonly #pendingBroadcasts = new Set<Promise<unknown>>();
+  readonly #eventBroadcastsInFlight = new Set<Promise<unknown>>();
   /** The recorders that poll; null until the member serves. */
   #pollingRecorders: {
     readonly leadership: LeadershipRecorder;
-    readonly conditions: ConditionRecorder;
+    readonly conditions: HealthChangeRecorder;
   } | null = null;
   #pollTimer: Timer | null = null;
   #hasRecordedStop = false;
 
   /** Create the recorder before the log is replayed, so that it can add the events that a crash left unrecorded. */
-  constructor(server: MemberProcess, files: MemberFiles, node: Node, members: Members) {
-    [this.#memberProcess, this.#files, this.#node] = [server, files, node];
-    server.journal.broadcastEvent = (event) => this.#broadcastEvent(event);
-    node.observe({
+  constructor(server: MemberComponents, files: MemberFiles, node: Node, members: Members) {
+    [this.#memberComponents, this.#files, this.#node] = [server, files, node];
+    server.journal.sendEventToPeers = (event) => this.#broadcastEvent(event);
+    node.addObserver({
       changed: (entry, command) =>
         this.#recordCommandEvent(entry, command, journalEventForCommand(command, members)),
       reconfigured: (entry, before, after) => this.#recordMembershipChange(entry, before, after),
@@ -56,12 +56,12 @@ export class JournalRecorder {
   }
 
   start(machine: StateReader): void {
-    const { options, journal, audit, system } = this.#memberProcess;
+    const { options, journal, audit, system } = this.#memberComponents;
     const { clock, timeOfDay } = system;
     const { unmeteredFs, recovered } = this.#files;
     const atMs = clock.nowMs() - 2;
     const isFirst = recovered.hardState.currentTerm === 0;
-    const beginning = firstStartEvent(recovered);
+    const beginning = eventIfClusterRestoredOrReplaced(recovered);
     if (
       beginning !== null &&
       !journal.events.some(({ kind, member }) => kind === "restored" && member === options.id)
@@ -81,10 +81,13 @@ export class JournalRecorder {
         );
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
-        this.#memberProcess.incidents.loadFromJournal(options.id);
+        this.#memberComponents.incidents.loadFromJournal(options.id);
       },
     );
-    const outageThresholdMs = Math.max(1000, options.config.raft.electionTimeoutMaxMs + RECORDER_POLL_MS);
+    const outageThresholdMs = Math.max(
+      1000,
+      options.config.raft.electionTimeoutMaxMs + JOURNAL_RECORDER_POLL_MS,
+    );
     const parts = {
       node: this.#node,
       journal,
@@ -94,7 +97,7 @@ export class JournalRecorder {
       outageThresholdMs,
       findUnreachableVoters: () => this.#findUnreachableVoters(),
     };
-    const [leadership, conditions] = [new LeadershipRecorder(parts), new ConditionRecorder(parts)];
+    const [leadership, conditions] = [new LeadershipRecorder(parts), new HealthChangeRecorder(parts)];
     this.#pollingRecorders = { leadership, conditions };
     let standby = standbyState(machine, 0);
     const poll = (): void => {
@@ -104,7 +107,7 @@ export class JournalRecorder {
         for (const event of standbyEvents(before, standby)) journal.record(event);
       conditions.poll();
       leadership.poll();
-      this.#pollTimer = clock.setTimer(msUntilNextPoll(clock, RECORDER_POLL_MS), poll);
+      this.#pollTimer = clock.setTimer(msUntilNextPoll(clock, JOURNAL_RECORDER_POLL_MS), poll);
     };
     poll();
   }
@@ -121,7 +124,7 @@ export class JournalRecorder {
     this.#pollTimer?.cancel();
     this.#pollingRecorders.leadership.isStopping = true;
     this.#pollingRecorders.conditions.poll(true);
-    this.#memberProcess.journal.record(
+    this.#memberComponents.journal.record(
       failure === null
         ? { kind: "stopped", text: "was stopped cleanly" }
         : { kind: "failed", text: `ended with an error: ${describeError(failure)}` },
@@ -130,11 +133,11 @@ export class JournalRecorder {
 
   /** Writes the remaining journal events to disk, and waits briefly until they have been sent to the other members. */
   async close(): Promise<void> {
-    const { journal, system } = this.#memberProcess;
+    const { journal, system } = this.#memberComponents;
     await Promise.all([
       journal.close(),
       Promise.race([
-        Promise.all(this.#pendingBroadcasts),
+        Promise.all(this.#eventBroadcastsInFlight),
         pause(system.clock, SHUTDOWN_BROADCAST_TIMEOUT_MS),
       ]),
     ]);
@@ -142,7 +145,7 @@ export class JournalRecorder {
 
   /** Records the event for an applied command. It is not broadcast, because every member applies the same entry. */
   #recordCommandEvent(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
-    const { journal } = this.#memberProcess;
+    const { journal } = this.#memberComponents;
     // If the entry has no timestamp, its event gets the current time, although the entry may be years old. So record
     // such an event only if this member is the leader of the entry's term, and has therefore just proposed the entry.
     if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
@@ -153,7 +156,7 @@ export class JournalRecorder {
       ...(timeMs ? { timeMs } : {}),
       ...authorFields(author),
     });
-    if (this.#pollingRecorders !== null) journal.logEvent(kept);
+    if (this.#pollingRecorders !== null) journal.writeEventToLogger(kept);
   }
 
   /**
@@ -163,7 +166,7 @@ export class JournalRecorder {
   #recordMembershipChange(entry: Entry, before: Configuration, after: Configuration): void {
     const [kind, event] = membershipChangeEvent(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
-    const { journal, audit, options } = this.#memberProcess;
+    const { journal, audit, options } = this.#memberComponents;
     // Do not record a "rejoined" event for a new --auto-join learner. It gets its first files through the rejoin
     // protocol, but has lost no data.
     const isNew = before.some(({ id, voter, incarnation }) => id === event.member && !voter && !incarnation);
@@ -177,7 +180,7 @@ export class JournalRecorder {
     const { id, configuration } = this.#node.status();
     const others = configuration.filter((member) => member.voter && member.id !== id);
     const statuses = await probeAll(
-      this.#memberProcess,
+      this.#memberComponents,
       others,
       this.#files.identity.clusterId,
       PROBE_TIMEOUT_MS,
@@ -195,8 +198,8 @@ export class JournalRecorder {
   }
 
   #broadcastEvent(event: JournalEvent): void {
-    if (this.#pendingBroadcasts.size >= MAX_BROADCASTS_IN_FLIGHT) return;
-    const { options, addresses, authenticator } = this.#memberProcess;
+    if (this.#eventBroadcastsInFlight.size >= MAX_BROADCASTS_IN_FLIGHT) return;
+    const { options, addresses, authenticator } = this.#memberComponents;
     const request = { clusterId: this.#files.identity.clusterId, events: [event] };
     const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
     const share: Promise<unknown> = askAll(others, (member) =>
@@ -207,8 +210,8 @@ export class JournalRecorder {
         request,
         BROADCAST_TIMEOUT_MS,
       ),
-    ).then(() => this.#pendingBroadcasts.delete(share));
-    this.#pendingBroadcasts.add(share);
+    ).then(() => this.#eventBroadcastsInFlight.delete(share));
+    this.#eventBroadcastsInFlight.add(share);
   }
 }
 
@@ -216,7 +219,7 @@ export class JournalRecorder {
  * Returns the journal event for the first start of a restored cluster, or of a cluster that replaces a lost one.
  * Otherwise returns null. The event is inferred from the files, because another process may have created them.
  */
-function firstStartEvent({
+function eventIfClusterRestoredOrReplaced({
   identity,
   hardState,
   snapshot,

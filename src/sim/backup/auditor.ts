@@ -3,7 +3,7 @@ import { lastCommonIndex } from "../../backup/archive/ancestry.ts";
 import { listArchivedHistories } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
 import type { ArchivedHistory } from "../../backup/archive/catalogue.ts";
-import { restorePointText, type ArchivePoint } from "../../backup/archive/choice.ts";
+import { restorePointText, type RestoreTargetPoint } from "../../backup/archive/choice.ts";
 import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { hasClockJumps } from "../../backup/archive/times.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
@@ -15,38 +15,38 @@ import { parseResponseHeader, parseKeyValueFields, etcdRequest } from "../world/
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { StoredObjects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
-import { statesBetween, ObservedStates, type ObservedState } from "./observed-states.ts";
+import { statesBetween, ObservedStoreStates, type ObservedStoreState } from "./observed-states.ts";
 
 const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
-const REVISIONS_AFTER_ROLLBACK = 12;
+const REVISIONS_WRITTEN_AFTER_ROLLBACK = 12;
 /**
  * How long the archive of an idle cluster may take to support a restore to the current time. The timeout is long
  * because, after a partition, the backup agent waits up to 30 s for replies that were lost.
  */
-const IDLE_RESTORE_TIMEOUT_MS = 45_000;
-const IDLE_RESTORE_POLL_MS = 3500;
+const ARCHIVE_CATCH_UP_TIMEOUT_MS = 45_000;
+const ARCHIVE_CATCH_UP_POLL_MS = 3500;
 const MAX_DAMAGED_OBJECTS = 4;
 
-interface TimedState {
+interface StoreStateAtTime {
   readonly timeMs: number;
-  readonly state: ObservedState;
+  readonly state: ObservedStoreState;
 }
 
 export class RestoreAuditor {
-  readonly observedStates: ObservedStates = new ObservedStates();
+  readonly observedStates: ObservedStoreStates = new ObservedStoreStates();
   readonly #site: ClusterSite;
-  readonly #timedStates: TimedState[] = [];
+  readonly #storeStatesOverTime: StoreStateAtTime[] = [];
 
   constructor(site: ClusterSite) {
     this.#site = site;
   }
 
   /** Records the current time and the cluster's state, to check a point-in-time restore later. No write may be in flight. */
-  async recordCurrentState(): Promise<void> {
+  async recordCurrentStoreState(): Promise<void> {
     const state = await this.readServedState(this.#site.machines[0]);
     if (state !== null)
-      this.#timedStates.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
+      this.#storeStatesOverTime.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
     // Wait, so that the next write gets a later timestamp. A leader with a wrong clock takes timestamps from a
     // follower's clock, which lags by one message delay.
     await this.#site.sleep(MESSAGE_DELAY_MS);
@@ -62,12 +62,12 @@ export class RestoreAuditor {
     const last = present?.revision ?? 50;
     for (const revision of [
       random.int(2, last + 5),
-      random.int(Math.max(2, last - REVISIONS_AFTER_ROLLBACK), last + 1),
+      random.int(Math.max(2, last - REVISIONS_WRITTEN_AFTER_ROLLBACK), last + 1),
     ])
       await this.#checkRestoreAtRevision(archiveReader, revision);
     await this.#checkRestoresAtTimes(archiveReader, present, [
-      ...random.shuffle(this.#timedStates).slice(0, 3),
-      ...this.#timedStates.slice(-2),
+      ...random.shuffle(this.#storeStatesOverTime).slice(0, 3),
+      ...this.#storeStatesOverTime.slice(-2),
     ]);
   }
 
@@ -79,8 +79,8 @@ export class RestoreAuditor {
     const present = await this.readServedState(this.#site.machines[0]);
     const timeMs = trueTimeMs(this.#site.environment.timeline);
     if (present === null) return;
-    for (let waitedMs = 0; waitedMs < IDLE_RESTORE_TIMEOUT_MS; waitedMs += IDLE_RESTORE_POLL_MS) {
-      await this.#site.sleep(IDLE_RESTORE_POLL_MS);
+    for (let waitedMs = 0; waitedMs < ARCHIVE_CATCH_UP_TIMEOUT_MS; waitedMs += ARCHIVE_CATCH_UP_POLL_MS) {
+      await this.#site.sleep(ARCHIVE_CATCH_UP_POLL_MS);
       const archiveReader = archive.openCopy();
       // Skip the check if the clocks have jumped, because one time may then match several states.
       if (
@@ -97,7 +97,7 @@ export class RestoreAuditor {
    * Damages or deletes each recent object in turn, and checks the restores. Works on copies of the archive, so that the
    * backup agent cannot repair the objects.
    */
-  async checkDamagedArchiveRestores(archive: SimArchive): Promise<void> {
+  async checkRestoringFromDamagedArchive(archive: SimArchive): Promise<void> {
     const present = await this.readServedState(this.#site.machines[0]);
     const latest = await this.#restoreAndVerify(archive.openCopy(), null, null);
     const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
@@ -110,7 +110,7 @@ export class RestoreAuditor {
       });
       const incomplete = archive.openCopy((copy) => copy.objects.delete(name));
       for (const archiveReader of [damaged, incomplete])
-        await this.#checkRestoresAtTimes(archiveReader, present, this.#timedStates.slice(-4));
+        await this.#checkRestoresAtTimes(archiveReader, present, this.#storeStatesOverTime.slice(-4));
     }
   }
 
@@ -137,7 +137,7 @@ export class RestoreAuditor {
    * that revision. A restore that does not select one of them must then be refused (rule K3).
    */
   async #checkRestoreAtRevision(archiveReader: ArchiveReadContext, revision: number): Promise<void> {
-    const point: ArchivePoint = { kind: "revision", revision };
+    const point: RestoreTargetPoint = { kind: "revision", revision };
     const chosen = await this.#restoreAndVerify(archiveReader, null, point);
     for (const id of (await listHistoryIds(archiveReader)).slice(-2)) {
       const named = await this.#restoreAndVerify(archiveReader, id, point);
@@ -149,8 +149,8 @@ export class RestoreAuditor {
 
   async #checkRestoresAtTimes(
     archiveReader: ArchiveReadContext,
-    present: ObservedState | null,
-    moments: readonly TimedState[],
+    present: ObservedStoreState | null,
+    moments: readonly StoreStateAtTime[],
   ): Promise<void> {
     for (const { timeMs, state } of moments) {
       const restored = await this.#restoreAndVerify(archiveReader, null, { kind: "time", timeMs });
@@ -192,9 +192,9 @@ export class RestoreAuditor {
    * `untilMs`. `ids` lists the values of --from-cluster to try, where null omits the flag. The default is null,
    * followed by every id in the archive.
    */
-  async archiveContainsWrites(
+  async archiveHasAllWritesBefore(
     archiveReader: ArchiveReadContext,
-    present: ObservedState,
+    present: ObservedStoreState,
     untilMs: number,
     ids?: readonly (string | null)[],
   ): Promise<boolean> {
@@ -234,15 +234,15 @@ export class RestoreAuditor {
   async #restoreAndVerify(
     archiveReader: ArchiveReadContext,
     id: string | null,
-    point: ArchivePoint | null,
-  ): Promise<ObservedState | null> {
+    point: RestoreTargetPoint | null,
+  ): Promise<ObservedStoreState | null> {
     const what = `${point === null ? "the latest state" : restorePointText(point)} of ${id ?? archiveReader.store.location}`;
     await using restored = await openArchivedState(archiveReader, id, point).catch((error: unknown) => {
       this.#site.traceOperatorAction(`cannot restore ${what}: ${String(error)}`);
       return nullIfRaftKvError(error);
     });
     if (restored === null) return null;
-    const state = this.observedStates.findByStore(restored.replay.machine.store) ?? null;
+    const state = this.observedStates.findByStoreContent(restored.replay.machine.store) ?? null;
     this.#site.traceOperatorAction(`restores ${what}: revision ${restored.replay.appliedPosition.revision}`);
     check(
       "Restores are true",
@@ -253,7 +253,7 @@ export class RestoreAuditor {
   }
 
   /** Resolves to the state that a member serves; to null if it serves none. */
-  async readServedState(machine: SimMachine): Promise<ObservedState | null> {
+  async readServedState(machine: SimMachine): Promise<ObservedStoreState | null> {
     const answer = await this.#site.callEtcdApi(machine, etcdRequest("KV/Range", [1, "\0"], [2, "\0"]));
     if (typeof answer === "string") return null;
     const state =

@@ -19,8 +19,8 @@ import type { ClusterSite } from "../lifecycle/site.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { RestoreAuditor } from "./auditor.ts";
-import { forgetReplacedClusters, runVerifiedHealthCheck } from "./check-command.ts";
-import { checkGapReport } from "./gap-report.ts";
+import { forgetReplacedClusters, runCheckCommandAndVerifyVerdict } from "./check-command.ts";
+import { checkArchiveGapsAreReported } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 /** The number of keys that `#writeRandomKeys` overwrites. `Clients` uses other keys, and writes each only once. */
@@ -80,16 +80,16 @@ export class BackupRounds {
       for (const remedy of random.shuffle(remedies)) await remedy();
       if (random.chance(0.7)) await this.#writeRandomKeys();
       await this.#requireHealthCheckPasses();
-      await checkGapReport(site, this.#auditor, this.#archives[0]);
+      await checkArchiveGapsAreReported(site, this.#auditor, this.#archives[0]);
       await this.#auditor.checkRestores(this.#archives[0]);
       faultCounter.increment("recovered");
     }
     await this.#auditor.checkRestoreToIdlePeriod(this.#archives[0]);
-    await this.#checkAfterAgentStops(this.#archives[0]);
+    await this.#stopAgentAndCheckRestoring(this.#archives[0]);
   }
 
   /** Stops the backup agent permanently, perhaps while it cannot upload or read. Then writes more and checks restores. */
-  async #checkAfterAgentStops(archive: SimArchive): Promise<void> {
+  async #stopAgentAndCheckRestoring(archive: SimArchive): Promise<void> {
     const [site, auditor] = [this.#site, this.#auditor];
     const { random } = site.environment;
     await this.#writeRandomKeys();
@@ -103,18 +103,18 @@ export class BackupRounds {
     if ((await archive.stopAgents("SIGTERM")) && present !== null)
       check(
         "Green means proven",
-        await auditor.archiveContainsWrites(archive.openCopy(), present, Infinity),
+        await auditor.archiveHasAllWritesBefore(archive.openCopy(), present, Infinity),
         () => {
           return `the agent stops without an error, but the archive lacks revision ${present.revision}`;
         },
       );
     await this.#writeRandomKeys();
     await auditor.checkRestores(archive);
-    await auditor.checkDamagedArchiveRestores(archive);
+    await auditor.checkRestoringFromDamagedArchive(archive);
   }
 
   #runHealthCheck(): Promise<readonly string[]> {
-    return runVerifiedHealthCheck(this.#site, this.#auditor, this.#archives);
+    return runCheckCommandAndVerifyVerdict(this.#site, this.#auditor, this.#archives);
   }
 
   async #requireHealthCheckPasses(): Promise<void> {
@@ -139,7 +139,7 @@ export class BackupRounds {
       this.#damageRandomObject(archive, (name) => archive.unreadableObjects.add(name)),
     archiveEmptied: (archive) =>
       this.#damageRandomObject(archive, () => archive.loseObjects([...archive.store.objects.keys()])),
-    deletesRefused: (archive) => setWithUndo(archive, "refusesDeletes", true),
+    deletesRefused: (archive) => setWithUndo(archive, "objectStoreRefusesDeletes", true),
     archiveFull: (archive) => {
       // An agent skips log entries if the archive has no free space for a base snapshot.
       archive.mayHaveGap = true;
@@ -299,7 +299,7 @@ export class BackupRounds {
       );
       const isDone = site.isFromExpectedCluster(await site.callEtcdApi(random.pick(site.machines), put));
       this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
-      if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.recordCurrentState();
+      if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.recordCurrentStoreState();
       await site.sleep(random.intSkewedToMin(5, 400));
     }
   }

@@ -24,7 +24,7 @@ const MAX_AGENT_SILENCE_MS = 6000;
  * itself, and raises a violation if the command was wrong. The result then lists what the simulator cannot confirm yet,
  * such as an archive that its backup agent has not verified since it was last damaged.
  */
-export async function runVerifiedHealthCheck(
+export async function runCheckCommandAndVerifyVerdict(
   site: ClusterSite,
   auditor: RestoreAuditor,
   archives: readonly SimArchive[],
@@ -90,10 +90,10 @@ export async function runVerifiedHealthCheck(
       const untilMs = askedMs - status.lagMs - NETWORK_DELAY_SLACK_MS;
       const advice = problems.find(({ text }) => text.startsWith(`The archive ${name} `))?.text ?? "";
       const id = /--from-cluster (\S+)"/.exec(advice)?.[1] ?? null;
-      if (await auditor.archiveContainsWrites(reading, present, untilMs, [id])) continue;
+      if (await auditor.archiveHasAllWritesBefore(reading, present, untilMs, [id])) continue;
       check(
         "Green means proven",
-        await auditor.archiveContainsWrites(reading, present, untilMs),
+        await auditor.archiveHasAllWritesBefore(reading, present, untilMs),
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );

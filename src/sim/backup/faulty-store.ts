@@ -16,7 +16,7 @@ export type StoreOperation = "put" | "get" | "list" | "delete";
 export type StoredObjects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
 
 /** An in-memory object store with seeded fault injection, which is off by default. Wrap it in an EnvelopeStore for checksums. */
-export class FaultyStore implements ObjectStore {
+export class FaultyObjectStore implements ObjectStore {
   readonly location = "fake";
   /** Tests may damage and remove objects here. */
   objects: StoredObjects = new Map();

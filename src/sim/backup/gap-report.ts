@@ -1,8 +1,8 @@
 /** Checks that `raftkv check` reports exactly the gaps that an archive has (rule K7). */
-import type { Gap } from "../../backup/archive/catalogue.ts";
+import type { ArchiveGap } from "../../backup/archive/catalogue.ts";
 import { archivePositionText } from "../../backup/archive/coverage-text.ts";
 import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.ts";
-import { clusterNotes } from "../../health/problems.ts";
+import { informationalClusterNotices } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
@@ -14,11 +14,11 @@ import type { SimArchive } from "./sim-archive.ts";
  * How long `raftkv check` may take to report a gap. The backup agent lists the archive four times in this period. It is
  * shorter than any retention period, so a gap cannot expire before it is reported.
  */
-const GAP_REPORT_TIMEOUT_MS = 12_000;
+const MAX_TIME_TO_REPORT_ARCHIVE_GAP_MS = 12_000;
 const POLL_INTERVAL_MS = 1000;
 
 /** Waits until `check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
-export async function checkGapReport(
+export async function checkArchiveGapsAreReported(
   site: ClusterSite,
   auditor: RestoreAuditor,
   archive: SimArchive,
@@ -28,7 +28,7 @@ export async function checkGapReport(
     mistake = await findGapReportMismatch(site, auditor, archive);
     if (mistake !== null) await site.sleep(POLL_INTERVAL_MS);
     return mistake === null;
-  }, GAP_REPORT_TIMEOUT_MS);
+  }, MAX_TIME_TO_REPORT_ARCHIVE_GAP_MS);
   check("Gaps are reported", isRight, () => mistake ?? "");
 }
 
@@ -45,10 +45,12 @@ async function findGapReportMismatch(
   if (history === null) return null;
   const members = await memberStatuses(site);
   const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.agentRetentionsMs);
-  const isKept = ({ after, before }: Gap): boolean =>
+  const isKept = ({ after, before }: ArchiveGap): boolean =>
     before === null || before.timeMs > sinceMs || (after?.timeMs ?? 0) > sinceMs;
   const gap = history.gaps.findLast(isKept);
-  const note = clusterNotes(members).find((text) => text.startsWith(`The archive ${archive.name} `));
+  const note = informationalClusterNotices(members).find((text) =>
+    text.startsWith(`The archive ${archive.name} `),
+  );
   if (gap === undefined)
     return note === undefined ? null : `the kept period has no gap, but check says: ${note}`;
   const ends = [gap.after, gap.before].flatMap((mark) => (mark === null ? [] : archivePositionText(mark)));

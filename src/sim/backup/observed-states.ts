@@ -3,25 +3,25 @@
  * a rollback or a restore begins a branch. No code is shared with the archive.
  */
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import { sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
+import { checksumOfSampleAtOrBefore } from "../../engine/kv/state/lineage.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 
-export interface ObservedState {
+export interface ObservedStoreState {
   readonly revision: number;
-  readonly parent: ObservedState | undefined;
+  readonly parent: ObservedStoreState | undefined;
   /** When a member last applied this state, in virtual time. */
   appliedMs: number;
 }
 
-export class ObservedStates {
-  readonly #statesByContent = new Map<string, ObservedState>([
+export class ObservedStoreStates {
+  readonly #statesByContent = new Map<string, ObservedStoreState>([
     ["1 ", { revision: 1, parent: undefined, appliedMs: 0 }],
   ]);
   /** The states by log index and lineage sample. That pair must identify one state (rule K5). */
-  readonly #statesByLineage = new Map<string, ObservedState>();
+  readonly #statesByLineage = new Map<string, ObservedStoreState>();
 
   /** Returns a state machine whose states are recorded. */
   createRecordingStateMachine({ settings, timeline, fail }: SimEnvironment): KvStateMachine {
@@ -41,26 +41,29 @@ export class ObservedStates {
       };
       state.appliedMs = timeline.nowUs / 1000;
       this.#statesByContent.set(text, state);
-      const trace = `entry ${entry.index} after waypoint ${sampleChecksumAt(machine.lineage.samples, entry.index)}`;
+      const trace = `entry ${entry.index} after waypoint ${checksumOfSampleAtOrBefore(machine.lineage.samples, entry.index)}`;
       if (this.#statesByLineage.getOrInsert(trace, state) !== state)
         fail(new Violation("Histories stay apart", `two different states have ${trace}`));
     };
     return machine;
   }
 
-  find(revision: number, pairs: readonly ObservedKeyValue[]): ObservedState | undefined {
+  find(revision: number, pairs: readonly ObservedKeyValue[]): ObservedStoreState | undefined {
     return this.#statesByContent.get(serializeState(revision, pairs));
   }
 
-  findByStore(store: StoreReader): ObservedState | undefined {
+  findByStoreContent(store: StoreReader): ObservedStoreState | undefined {
     return this.#statesByContent.get(serializeStoreAt(store, store.revision));
   }
 }
 
 /** Returns the states after `from` up to `to`; null if `from` is not in the past of `to`. */
-export function statesBetween(from: ObservedState, to: ObservedState): readonly ObservedState[] | null {
-  const states: ObservedState[] = [];
-  for (let state: ObservedState | undefined = to; state !== from; state = state.parent) {
+export function statesBetween(
+  from: ObservedStoreState,
+  to: ObservedStoreState,
+): readonly ObservedStoreState[] | null {
+  const states: ObservedStoreState[] = [];
+  for (let state: ObservedStoreState | undefined = to; state !== from; state = state.parent) {
     if (state === undefined) return null;
     states.push(state);
   }

@@ -1,8 +1,8 @@
 /** Simulates an archive in memory, and runs the production backup agents that write to it. */
 import { Authenticator } from "../../auth/identity.ts";
 import { BackupAgent } from "../../backup/agent/agent.ts";
-import { RemoteSources } from "../../backup/agent/sources.ts";
-import { testRestoreArchive } from "../../backup/archive/test-restore.ts";
+import { RemoteSourceMembers } from "../../backup/agent/sources.ts";
+import { findDamageByTestRestore } from "../../backup/archive/test-restore.ts";
 import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { ScratchFile } from "../../backup/archive/scratch-file.ts";
 import { MissingArchiveKeyError } from "../../backup/objects/encryption.ts";
@@ -16,15 +16,15 @@ import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
 import { STUB_CLUSTER_SECRET, trueTimeMs } from "../world/rpc/system.ts";
-import { FaultyStore, type StoredObjects } from "./faulty-store.ts";
+import { FaultyObjectStore, type StoredObjects } from "./faulty-store.ts";
 
 const ARCHIVE_LIST_INTERVAL_MS = 3000;
 
 export class SimArchive {
   readonly name: string;
-  readonly store: FaultyStore;
+  readonly store: FaultyObjectStore;
   readonly unreadableObjects: Set<string> = new Set();
-  refusesDeletes = false;
+  objectStoreRefusesDeletes = false;
   /** Stands in for the encryption key. Real encryption runs on other threads, so the simulator cannot use it. */
   encryptionKeyId = 0;
   /** When objects were last damaged. `check` need not report the damage before the next test restore. */
@@ -42,13 +42,13 @@ export class SimArchive {
   /** `wallMs` returns the wall-clock time that the backup agents see. */
   constructor(site: ClusterSite, name: string, wallMs: () => number) {
     [this.#site, this.name, this.#wallClockMs] = [site, name, wallMs];
-    this.store = new FaultyStore(site.environment.random.int(0, 2 ** 30));
+    this.store = new FaultyObjectStore(site.environment.random.int(0, 2 ** 30));
     this.store.nowMs = () => trueTimeMs(site.environment.timeline);
     this.store.beforeCall = (operation, object) => {
       if (
         operation === "get"
           ? this.unreadableObjects.has(object)
-          : operation === "delete" && this.refusesDeletes
+          : operation === "delete" && this.objectStoreRefusesDeletes
       )
         throw new RaftKvError("permissionDenied", `cannot ${operation} ${object}`);
     };
@@ -71,7 +71,7 @@ export class SimArchive {
       store,
       clock,
       archiveName: this.name,
-      sources: new RemoteSources(
+      sourceMembers: new RemoteSourceMembers(
         addresses,
         new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
         null,
@@ -85,7 +85,7 @@ export class SimArchive {
       listingIntervalMs: ARCHIVE_LIST_INTERVAL_MS,
       testRestoreIntervalMs: 6000,
       runTestRestore: (base) =>
-        testRestoreArchive(createReadContext(store.newHandle?.() ?? store, this.#wallClockMs), base),
+        findDamageByTestRestore(createReadContext(store.newHandle?.() ?? store, this.#wallClockMs), base),
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
@@ -132,8 +132,8 @@ export class SimArchive {
   }
 
   /** Opens a copy of the archive for reading, after applying `change` to the copy. The copy has no outages and no latency. */
-  openCopy(change?: (copy: FaultyStore) => void): ArchiveReadContext {
-    const copy = new FaultyStore();
+  openCopy(change?: (copy: FaultyObjectStore) => void): ArchiveReadContext {
+    const copy = new FaultyObjectStore();
     copy.objects = this.copyObjects();
     change?.(copy);
     copy.beforeCall = this.store.beforeCall;
@@ -144,7 +144,7 @@ export class SimArchive {
   }
 
   /** Opens the store as an agent sees it. `latency` delays each call, and never resolves once the agent is killed. */
-  #openAgentStore(objects: FaultyStore, key: number, latency: () => Promise<void>): ObjectStore {
+  #openAgentStore(objects: FaultyObjectStore, key: number, latency: () => Promise<void>): ObjectStore {
     const store = new EnvelopeStore(objects, null, Infinity);
     let volume = objects.objects;
     const onVolume = (): ObjectStore => {

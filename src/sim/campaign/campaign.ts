@@ -2,11 +2,11 @@
 import { settingsFromSeed } from "../settings.ts";
 import { describeFailure, asFailedRun, failureJson, findSmallerRun } from "./failure.ts";
 import { recordRun } from "./recorded-run.ts";
-import { campaignJson, describeCampaign, type SimulationReport } from "./report.ts";
-import { CampaignTally, type SeedReport } from "./tally.ts";
+import { campaignJson, describeMultiSeedRun, type SimulationReport } from "./report.ts";
+import { MultiSeedRunTally, type SeedReport } from "./tally.ts";
 import { runSeeds } from "./workers.ts";
 
-export interface CampaignOptions {
+export interface MultiSeedRunOptions {
   readonly firstSeed: number;
   readonly seedCount: number;
   /** The number of worker processes. */
@@ -19,10 +19,13 @@ export interface CampaignOptions {
  * Runs the seeds and reports the results. If `signal` is aborted, the report covers the seeds finished so far. Rejects
  * with RaftKvError if a worker crashes.
  */
-export async function runCampaign(options: CampaignOptions, signal: AbortSignal): Promise<SimulationReport> {
+export async function simulateSeedsAndReport(
+  options: MultiSeedRunOptions,
+  signal: AbortSignal,
+): Promise<SimulationReport> {
   const { firstSeed, seedCount, runsEachSeedTwice } = options;
-  const tally = new CampaignTally();
-  const progress = new CampaignProgress(seedCount);
+  const tally = new MultiSeedRunTally();
+  const progress = new MultiSeedRunProgress(seedCount);
   try {
     const onReport = (report: SeedReport): void => {
       tally.add(report);
@@ -37,14 +40,14 @@ export async function runCampaign(options: CampaignOptions, signal: AbortSignal)
     });
     const summary = {
       tally,
-      firstSeed: firstSeed,
+      firstSeed,
       requestedSeedCount: seedCount,
       elapsedSeconds: progress.elapsedSeconds,
     };
     const [first] = tally.violations;
     if (first !== undefined) progress.print(`seed ${first.seed}: looking for a smaller run that also fails`);
     const explained = first === undefined ? null : await explainViolation(first, signal);
-    const lines = [...describeCampaign(summary), ...(explained === null ? [] : ["", ...explained.lines])];
+    const lines = [...describeMultiSeedRun(summary), ...(explained === null ? [] : ["", ...explained.lines])];
     const json = { ...campaignJson(summary), firstViolation: explained?.json ?? null };
     return { passed: tally.passed, text: lines.join("\n"), json };
   } finally {
@@ -76,9 +79,9 @@ const MAX_REPORTED_VIOLATIONS = 10;
 const ERASE_LINE = "\r\u001B[K";
 
 /** Shows the progress on stderr: one line that is updated on a terminal, otherwise a new line every 10 s. */
-class CampaignProgress {
+class MultiSeedRunProgress {
   readonly #totalSeedCount: number;
-  readonly #isTerminal = process.stderr.isTTY;
+  readonly #isStderrTty = process.stderr.isTTY;
   readonly #startedAtMs = performance.now();
   readonly #refreshTimer: ReturnType<typeof setInterval>;
   #finishedSeedCount = 0;
@@ -89,7 +92,7 @@ class CampaignProgress {
     this.#totalSeedCount = seeds;
     this.#refreshTimer = setInterval(
       () => this.#printProgress(),
-      this.#isTerminal ? TERMINAL_REFRESH_INTERVAL_MS : PROGRESS_LOG_INTERVAL_MS,
+      this.#isStderrTty ? TERMINAL_REFRESH_INTERVAL_MS : PROGRESS_LOG_INTERVAL_MS,
     );
   }
 
@@ -107,19 +110,19 @@ class CampaignProgress {
 
   /** Prints a line that the progress line does not overwrite. */
   print(line: string): void {
-    process.stderr.write(`${this.#isTerminal ? ERASE_LINE : ""}${line}\n`);
+    process.stderr.write(`${this.#isStderrTty ? ERASE_LINE : ""}${line}\n`);
   }
 
   /** Erases the progress line. */
   end(): void {
     clearInterval(this.#refreshTimer);
-    if (this.#isTerminal) process.stderr.write(ERASE_LINE);
+    if (this.#isStderrTty) process.stderr.write(ERASE_LINE);
   }
 
   #printProgress(): void {
     const speed = (this.#finishedSeedCount / this.elapsedSeconds).toFixed(1);
     const violations = `${this.#violationCount} violation${this.#violationCount === 1 ? "" : "s"}`;
     const line = `${this.#finishedSeedCount} of ${this.#totalSeedCount} seeds, ${speed} per second, ${violations}`;
-    process.stderr.write(this.#isTerminal ? `${ERASE_LINE}${line}` : `${line}\n`);
+    process.stderr.write(this.#isStderrTty ? `${ERASE_LINE}${line}` : `${line}\n`);
   }
 }

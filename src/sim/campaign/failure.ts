@@ -3,8 +3,8 @@ import type { Violation } from "../checks/violation.ts";
 import { settingsDifference, describeSettings } from "../settings-text.ts";
 import { settingsFromSeed, type SimulationSettings } from "../settings.ts";
 import { simulate } from "../simulation.ts";
-import { minimise } from "./minimiser.ts";
-import { recordRun, replayCommand, type RecordedRun } from "./recorded-run.ts";
+import { minimiseFailingRun } from "./minimiser.ts";
+import { recordRun, commandLineForReplay, type RecordedRun } from "./recorded-run.ts";
 
 /** The most events that the search for a smaller failing run may simulate in total. They take about half a minute. */
 const MINIMISER_EVENT_BUDGET = 6_000_000;
@@ -41,7 +41,7 @@ export async function findSmallerRun(
     searchedEvents += result.events;
     return result.events <= events ? (result.violation?.property ?? null) : null;
   };
-  const found = await minimise({ seed, settings, violatedProperty: violation.property }, attempt);
+  const found = await minimiseFailingRun({ seed, settings, violatedProperty: violation.property }, attempt);
   if (signal.aborted || found.settings === settings) return null;
   const smaller = asFailedRun(recordRun(found.seed, found.settings));
   return smaller === null ? null : { ...smaller, attempts: found.attemptCount };
@@ -54,7 +54,7 @@ export function describeFailure(failure: FailedRun, smaller: MinimisedFailure | 
   const { settings, events } = smaller.run.result;
   return [
     ...describeViolation(failure),
-    `  ${replayCommand(result)}`,
+    `  ${commandLineForReplay(result)}`,
     "",
     `A smaller run violates the same property after ${events} events instead of ${result.events} (found in ${smaller.attempts} attempts):`,
     ...describeSettings(settings).map((line) => `  ${line}`),
@@ -79,7 +79,7 @@ function describeLastEvents({ run }: FailedRun): readonly string[] {
     ...run.lastEvents.map((line) => `  ${line}`),
     "",
     "To see all events:",
-    `  ${replayCommand(run.result)}`,
+    `  ${commandLineForReplay(run.result)}`,
   ];
 }
 
@@ -93,7 +93,7 @@ export function failureJson({ run, violation }: FailedRun, smaller: MinimisedFai
     hash,
     events,
     virtualUs,
-    replay: replayCommand(run.result),
+    replay: commandLineForReplay(run.result),
     lastEvents: run.lastEvents,
     ...(smaller === null ? {} : { smaller: failureJson(smaller, null) }),
   };

@@ -8,7 +8,7 @@
  */
 import type { CheckedProperty } from "../checks/violation.ts";
 import {
-  UNLIMITED_RETRY_WINDOW,
+  RETRY_WINDOW_FITTING_ALL_CALLS,
   type DiskSettings,
   type NetworkSettings,
   type SimulationSettings,
@@ -21,7 +21,10 @@ export interface FailingRun {
 }
 
 /** Runs a seed with these settings. Returns the property that it violates, or null. */
-export type CandidateRunner = (seed: number, settings: SimulationSettings) => Promise<CheckedProperty | null>;
+export type SimulationRunner = (
+  seed: number,
+  settings: SimulationSettings,
+) => Promise<CheckedProperty | null>;
 
 export interface MinimisedRun {
   /** The seed of the smaller run. It can differ from the original seed, because the search also tries the next few seeds. */
@@ -33,18 +36,18 @@ export interface MinimisedRun {
 export interface MinimiserOptions {
   readonly maxAttempts: number;
   /** How many seeds after the failing one are tried. */
-  readonly extraSeedCount: number;
+  readonly followingSeedsToTry: number;
 }
 
-const DEFAULT_MINIMISER_OPTIONS: MinimiserOptions = { maxAttempts: 1000, extraSeedCount: 5 };
+const DEFAULT_MINIMISER_OPTIONS: MinimiserOptions = { maxAttempts: 1000, followingSeedsToTry: 5 };
 
 /** Returns the smallest run that it finds, which may be the failing run itself. */
-export async function minimise(
+export async function minimiseFailingRun(
   failing: FailingRun,
-  attempt: CandidateRunner,
-  { maxAttempts, extraSeedCount }: MinimiserOptions = DEFAULT_MINIMISER_OPTIONS,
+  attempt: SimulationRunner,
+  { maxAttempts, followingSeedsToTry }: MinimiserOptions = DEFAULT_MINIMISER_OPTIONS,
 ): Promise<MinimisedRun> {
-  const nextOnes = Array.from({ length: extraSeedCount }, (_, i) => failing.seed + 1 + i);
+  const nextOnes = Array.from({ length: followingSeedsToTry }, (_, i) => failing.seed + 1 + i);
   let { seed, settings } = failing;
   let attempts = 0;
   const stillFails = async (candidate: SimulationSettings): Promise<boolean> => {
@@ -79,7 +82,7 @@ type SettingsShrinker = (settings: SimulationSettings) => readonly SimulationSet
 
 const MIN_FAULT_PHASE_US = 250_000;
 const CONSTANT_LATENCY_US = 1000;
-const LARGE_CHUNK_BYTES = 100_000;
+const LARGE_SNAPSHOT_CHUNK_BYTES = 100_000;
 const FAULT_PROBABILITY_FIELDS: ReadonlySet<string> = new Set([
   "loss",
   "duplication",
@@ -92,35 +95,39 @@ const FAULT_PROBABILITY_FIELDS: ReadonlySet<string> = new Set([
 
 const SETTINGS_SHRINKERS: readonly SettingsShrinker[] = [
   (settings) => settingsVariants(settings, "faultPhaseUs", shorterDurations(settings.faultPhaseUs)),
-  (settings) => settingsVariants(settings, "faults", fewerFaults(settings.faults)),
-  (settings) => settingsVariants(settings, "lifecycle", fewerFaults(settings.lifecycle ?? [])),
-  (settings) => settingsVariants(settings, "faultsAtOnce", smallerCounts(settings.faultsAtOnce)),
-  (settings) => settingsVariants(settings, "servers", smallerCounts(settings.servers)),
+  (settings) => settingsVariants(settings, "faults", faultSubsetsToTry(settings.faults)),
+  (settings) => settingsVariants(settings, "lifecycle", faultSubsetsToTry(settings.lifecycle ?? [])),
+  (settings) => settingsVariants(settings, "faultsAtOnce", smallerValuesToTry(settings.faultsAtOnce)),
+  (settings) => settingsVariants(settings, "servers", smallerValuesToTry(settings.servers)),
   (settings) =>
-    settingsVariants(settings, "spares", settings.spares === 0 ? [] : [0, ...smallerCounts(settings.spares)]),
-  (settings) => settingsVariants(settings, "clients", smallerCounts(settings.clients)),
-  (settings) => settingsVariants(settings, "keys", smallerCounts(settings.keys)),
-  (settings) => settingsVariants(settings, "watchers", shrinkToZero(settings.watchers)),
-  (settings) => settingsVariants(settings, "leaseholders", shrinkToZero(settings.leaseholders)),
-  (settings) => settingsVariants(settings, "historians", shrinkToZero(settings.historians)),
-  (settings) => settingsVariants(settings, "tenants", shrinkToZero(settings.tenants)),
-  (settings) => settingsVariants(settings, "administrators", shrinkToZero(settings.administrators)),
-  (settings) => settingsVariants(settings, "rangeClients", shrinkToZero(settings.rangeClients)),
-  (settings) => settingsVariants(settings, "contenders", shrinkToZero(settings.contenders)),
+    settingsVariants(
+      settings,
+      "spares",
+      settings.spares === 0 ? [] : [0, ...smallerValuesToTry(settings.spares)],
+    ),
+  (settings) => settingsVariants(settings, "clients", smallerValuesToTry(settings.clients)),
+  (settings) => settingsVariants(settings, "keys", smallerValuesToTry(settings.keys)),
+  (settings) => settingsVariants(settings, "watchers", zeroAsValueToTry(settings.watchers)),
+  (settings) => settingsVariants(settings, "leaseholders", zeroAsValueToTry(settings.leaseholders)),
+  (settings) => settingsVariants(settings, "historians", zeroAsValueToTry(settings.historians)),
+  (settings) => settingsVariants(settings, "tenants", zeroAsValueToTry(settings.tenants)),
+  (settings) => settingsVariants(settings, "administrators", zeroAsValueToTry(settings.administrators)),
+  (settings) => settingsVariants(settings, "rangeClients", zeroAsValueToTry(settings.rangeClients)),
+  (settings) => settingsVariants(settings, "contenders", zeroAsValueToTry(settings.contenders)),
   (settings) => settingsVariants(settings, "retention", settings.retention === null ? [] : [null]),
-  (settings) => settingsVariants(settings, "batchShare", shrinkToZero(settings.batchShare)),
-  (settings) => settingsVariants(settings, "swapShare", shrinkToZero(settings.swapShare)),
-  (settings) => settingsVariants(settings, "deleteShare", shrinkToZero(settings.deleteShare)),
-  (settings) => settingsVariants(settings, "touchShare", shrinkToZero(settings.touchShare)),
-  (settings) => settingsVariants(settings, "clockDrift", shrinkToZero(settings.clockDrift)),
+  (settings) => settingsVariants(settings, "batchShare", zeroAsValueToTry(settings.batchShare)),
+  (settings) => settingsVariants(settings, "swapShare", zeroAsValueToTry(settings.swapShare)),
+  (settings) => settingsVariants(settings, "deleteShare", zeroAsValueToTry(settings.deleteShare)),
+  (settings) => settingsVariants(settings, "touchShare", zeroAsValueToTry(settings.touchShare)),
+  (settings) => settingsVariants(settings, "clockDrift", zeroAsValueToTry(settings.clockDrift)),
   (settings) => settingsVariants(settings, "network", simplerIoSettings(settings.network)),
   (settings) => settingsVariants(settings, "disk", simplerIoSettings(settings.disk)),
-  (settings) => settingsVariants(settings, "snapshot", simplerSnapshots(settings)),
+  (settings) => settingsVariants(settings, "snapshot", simplerSnapshotSettingsToTry(settings)),
   (settings) => settingsVariants(settings, "retryWindow", largerRetryWindows(settings)),
-  (settings) => settingsVariants(settings, "frontendRestart", shrinkToZero(settings.frontendRestart)),
-  (settings) => settingsVariants(settings, "frontends", smallerCounts(settings.frontends)),
-  (settings) => settingsVariants(settings, "maxBatchEntries", smallerCounts(settings.maxBatchEntries)),
-  (settings) => settingsVariants(settings, "maxInflight", smallerCounts(settings.maxInflight)),
+  (settings) => settingsVariants(settings, "frontendRestart", zeroAsValueToTry(settings.frontendRestart)),
+  (settings) => settingsVariants(settings, "frontends", smallerValuesToTry(settings.frontends)),
+  (settings) => settingsVariants(settings, "maxBatchEntries", smallerValuesToTry(settings.maxBatchEntries)),
+  (settings) => settingsVariants(settings, "maxInflight", smallerValuesToTry(settings.maxInflight)),
 ];
 
 function settingsVariants<Name extends keyof SimulationSettings>(
@@ -138,17 +145,17 @@ function shorterDurations(durationUs: number): readonly number[] {
 }
 
 /** Returns up to five candidate counts between 1 and `value` - 1, in ascending order. */
-function smallerCounts(value: number): readonly number[] {
+function smallerValuesToTry(value: number): readonly number[] {
   const candidates = [1, Math.ceil(value / 4), Math.ceil(value / 2), Math.ceil((value * 3) / 4), value - 1];
   return [...new Set(candidates)].filter((candidate) => candidate >= 1 && candidate < value);
 }
 
-function shrinkToZero(probability: number): readonly number[] {
+function zeroAsValueToTry(probability: number): readonly number[] {
   return probability === 0 ? [] : [0];
 }
 
 /** Returns smaller fault lists to try: the empty list, each fault alone, and each list that omits one fault. */
-function fewerFaults<T>(faults: readonly T[]): readonly (readonly T[])[] {
+function faultSubsetsToTry<T>(faults: readonly T[]): readonly (readonly T[])[] {
   if (faults.length === 0) return [];
   const alone = faults.length > 1 ? faults.map((fault) => [fault]) : [];
   const allButOne = faults.length > 2 ? faults.map((fault) => faults.filter((each) => each !== fault)) : [];
@@ -167,16 +174,20 @@ function simplerIoSettings<T extends NetworkSettings | DiskSettings>(settings: T
 }
 
 /** Returns simpler snapshot settings to try: snapshots disabled, no log entries kept after a snapshot, and large chunks. */
-function simplerSnapshots({ snapshot }: SimulationSettings): readonly SimulationSettings["snapshot"][] {
+function simplerSnapshotSettingsToTry({
+  snapshot,
+}: SimulationSettings): readonly SimulationSettings["snapshot"][] {
   const { everyEntries, keepEntries, maxChunkBytes } = snapshot;
   if (everyEntries === 0) return [];
   return [
-    { everyEntries: 0, keepEntries: 0, maxChunkBytes: LARGE_CHUNK_BYTES },
+    { everyEntries: 0, keepEntries: 0, maxChunkBytes: LARGE_SNAPSHOT_CHUNK_BYTES },
     ...(keepEntries === 0 ? [] : [{ ...snapshot, keepEntries: 0 }]),
-    ...(maxChunkBytes >= LARGE_CHUNK_BYTES ? [] : [{ ...snapshot, maxChunkBytes: LARGE_CHUNK_BYTES }]),
+    ...(maxChunkBytes >= LARGE_SNAPSHOT_CHUNK_BYTES
+      ? []
+      : [{ ...snapshot, maxChunkBytes: LARGE_SNAPSHOT_CHUNK_BYTES }]),
   ];
 }
 
 function largerRetryWindows({ retryWindow }: SimulationSettings): readonly number[] {
-  return retryWindow < UNLIMITED_RETRY_WINDOW ? [UNLIMITED_RETRY_WINDOW] : [];
+  return retryWindow < RETRY_WINDOW_FITTING_ALL_CALLS ? [RETRY_WINDOW_FITTING_ALL_CALLS] : [];
 }

@@ -68,7 +68,7 @@ function isSameKindOfMessage(a: TraceEvent, b: TraceEvent): boolean {
 }
 
 /** Returns the command line that replays the run with a trace. */
-export function replayCommand({ seed, settings }: SimulationResult): string {
+export function commandLineForReplay({ seed, settings }: SimulationResult): string {
   const changes = settingsDifference(settings, settingsFromSeed(seed));
   const option = Object.keys(changes).length === 0 ? "" : ` --settings '${JSON.stringify(changes)}'`;
   return `raftkv simulate --seed ${seed}${option} --trace`;

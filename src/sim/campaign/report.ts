@@ -1,5 +1,5 @@
 /** Formats the results of a campaign (a simulation of many seeds) as text and as JSON. */
-import type { CampaignTally } from "./tally.ts";
+import type { MultiSeedRunTally } from "./tally.ts";
 
 /** The result of `raftkv simulate`, in both output formats. */
 export interface SimulationReport {
@@ -8,8 +8,8 @@ export interface SimulationReport {
   readonly json: object;
 }
 
-export interface CampaignSummary {
-  readonly tally: CampaignTally;
+export interface MultiSeedRunSummary {
+  readonly tally: MultiSeedRunTally;
   readonly firstSeed: number;
   /** How many seeds were asked for. */
   readonly requestedSeedCount: number;
@@ -21,7 +21,7 @@ export interface CampaignSummary {
 const MAX_LISTED_SEEDS = 20;
 const MAX_LISTED_FAULT_PAIRS = 8;
 
-export function describeCampaign(summary: CampaignSummary): readonly string[] {
+export function describeMultiSeedRun(summary: MultiSeedRunSummary): readonly string[] {
   const { tally } = summary;
   return [
     describeVerdict(summary),
@@ -35,7 +35,7 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
     ),
     "",
     "These faults happened together in the fewest seeds:",
-    ...tally.faultPairs
+    ...tally.seedCountsPerFaultPair
       .slice(0, MAX_LISTED_FAULT_PAIRS)
       .map(({ pair, seeds }) => `${formatCount(seeds).padStart(6)}  ${pair}`),
     ...describeMissingFaults(tally),
@@ -45,13 +45,13 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
 
 const NAME_COLUMN_WIDTH = 18;
 
-function describeVerdict({ tally, firstSeed, requestedSeedCount }: CampaignSummary): string {
+function describeVerdict({ tally, firstSeed, requestedSeedCount }: MultiSeedRunSummary): string {
   const range = `seeds ${firstSeed} to ${firstSeed + requestedSeedCount - 1}`;
   const done = tally.seedCount === requestedSeedCount ? range : `interrupted: ${tally.seedCount} of ${range}`;
   return `${done}: ${tally.passed ? "every property held" : "FAILED"}`;
 }
 
-function describeTotals({ tally, elapsedSeconds }: CampaignSummary): readonly string[] {
+function describeTotals({ tally, elapsedSeconds }: MultiSeedRunSummary): readonly string[] {
   const {
     events,
     virtualUs,
@@ -83,20 +83,23 @@ function describeTotals({ tally, elapsedSeconds }: CampaignSummary): readonly st
 
 function describeMissingFaults({
   neverInjectedFaults,
-  overdueFaults,
+  faultsExpectedButNeverInjected,
   violations,
-}: CampaignTally): readonly string[] {
-  const rare = neverInjectedFaults.filter((kind) => !overdueFaults.includes(kind));
+}: MultiSeedRunTally): readonly string[] {
+  const rare = neverInjectedFaults.filter((kind) => !faultsExpectedButNeverInjected.includes(kind));
   // Mention uninjected faults only if all seeds passed. A violation ends its run early, before many faults could
   // happen.
   const mention = rare.length > 0 && violations.length === 0;
   return [
     ...(mention ? ["", `No seed injected ${rare.join(", ")}. That is normal for so few seeds.`] : []),
-    ...overdueFaults.flatMap((kind) => ["", `FAILED: ${kind} was enabled in many seeds and never happened`]),
+    ...faultsExpectedButNeverInjected.flatMap((kind) => [
+      "",
+      `FAILED: ${kind} was enabled in many seeds and never happened`,
+    ]),
   ];
 }
 
-function describeFailures({ violations, nondeterministicSeeds }: CampaignTally): readonly string[] {
+function describeFailures({ violations, nondeterministicSeeds }: MultiSeedRunTally): readonly string[] {
   return [
     ...formatList(
       "FAILED: the second run of these seeds differed from the first",
@@ -128,14 +131,14 @@ export function campaignJson({
   firstSeed,
   requestedSeedCount,
   elapsedSeconds,
-}: CampaignSummary): object {
+}: MultiSeedRunSummary): object {
   const {
     totals,
     combinedTraceHash,
     faults,
-    faultPairs,
+    seedCountsPerFaultPair,
     neverInjectedFaults,
-    overdueFaults,
+    faultsExpectedButNeverInjected,
     violations,
     nondeterministicSeeds,
     passed,
@@ -149,9 +152,9 @@ export function campaignJson({
     ...others,
     operations: { done: doneOperations, unknown: unknownOutcomeOperations, failed: failedOperations },
     faults,
-    pairs: faultPairs,
+    pairs: seedCountsPerFaultPair,
     neverInjected: neverInjectedFaults,
-    missingFaults: overdueFaults,
+    missingFaults: faultsExpectedButNeverInjected,
     violations: violations.map(({ seed, violation }) => ({
       seed,
       property: violation?.property,

@@ -60,8 +60,8 @@ function describeRun({ result, phases }: RecordedRun): readonly string[] {
     ...describeSettings(settings).map((line) => `  ${line}`),
     "",
     "phases",
-    ...phases.map(({ beginsUs, what }) => `  from ${formatSeconds(beginsUs)}  ${what}`),
-    `  end  ${formatSeconds(virtualUs)}`,
+    ...phases.map(({ beginsUs, what }) => `  from ${formatMicrosecondsAsSeconds(beginsUs)}  ${what}`),
+    `  end  ${formatMicrosecondsAsSeconds(virtualUs)}`,
     "",
     `${events} events, ${elections} elections; operations: ${done} done, ${unknown} unknown, ${failed} failed`,
     `faults: ${injected === "" ? "none" : injected}`,
@@ -69,6 +69,6 @@ function describeRun({ result, phases }: RecordedRun): readonly string[] {
   ];
 }
 
-function formatSeconds(us: number): string {
+function formatMicrosecondsAsSeconds(us: number): string {
   return `${(us / 1_000_000).toFixed(3).padStart(7)} s`;
 }

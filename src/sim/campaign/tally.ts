@@ -1,7 +1,7 @@
 /** Adds up the results of many simulation runs. The totals do not depend on the order in which the runs finish. */
 import { hash } from "node:crypto";
 import type { CheckedProperty } from "../checks/violation.ts";
-import { FAULT_KINDS, FAULT_PAIRS, type FaultKind, type FaultPair } from "../faults/fault-kinds.ts";
+import { FAULT_KINDS, FAULT_PAIRS_TO_COVER, type FaultKind, type FaultPair } from "../faults/fault-kinds.ts";
 import type { SimulationResult } from "../result.ts";
 
 /** The summary of one run, which a worker process sends to its parent as JSON. */
@@ -53,7 +53,7 @@ export interface FaultPairTotal {
   readonly seeds: number;
 }
 
-export interface CampaignTotals {
+export interface MultiSeedRunTotals {
   readonly events: number;
   readonly virtualUs: number;
   readonly elections: number;
@@ -71,12 +71,12 @@ export interface CampaignTotals {
  */
 const MIN_SEEDS_FOR_FAULT_COVERAGE = 500;
 
-export class CampaignTally {
+export class MultiSeedRunTally {
   readonly #traceHashBySeed = new Map<number, string>();
   readonly #totalsByFault = new Map<FaultKind, { seedCount: number; injected: number }>();
   readonly #seedCountByFaultPair = new Map<FaultPair, number>();
   readonly #failedSeedReports: SeedReport[] = [];
-  readonly #totals: { -readonly [Name in keyof CampaignTotals]: number } = {
+  readonly #totals: { -readonly [Name in keyof MultiSeedRunTotals]: number } = {
     events: 0,
     virtualUs: 0,
     elections: 0,
@@ -98,14 +98,14 @@ export class CampaignTally {
     totals.unknownOutcomeOperations += operations.unknown;
     totals.failedOperations += operations.failed;
     if (replayHash !== null) totals.replayed += 1;
-    for (const kind of FAULT_KINDS) this.#addFault(kind, faults[kind]);
+    for (const kind of FAULT_KINDS) this.#addToFaultTotals(kind, faults[kind]);
     for (const pair of report.pairs)
       this.#seedCountByFaultPair.set(pair, (this.#seedCountByFaultPair.get(pair) ?? 0) + 1);
     if (violation !== null || !isRepeatable(report)) this.#failedSeedReports.push(report);
   }
 
   /** `injected` is undefined if the fault was not enabled. */
-  #addFault(kind: FaultKind, injected: number | undefined): void {
+  #addToFaultTotals(kind: FaultKind, injected: number | undefined): void {
     if (injected === undefined) return;
     const total = this.#totalsByFault.get(kind) ?? { seedCount: 0, injected: 0 };
     this.#totalsByFault.set(kind, { seedCount: total.seedCount + 1, injected: total.injected + injected });
@@ -114,7 +114,7 @@ export class CampaignTally {
   get seedCount(): number {
     return this.#traceHashBySeed.size;
   }
-  get totals(): CampaignTotals {
+  get totals(): MultiSeedRunTotals {
     return this.#totals;
   }
 
@@ -133,10 +133,11 @@ export class CampaignTally {
   }
 
   /** Every pair of faults, the rarest first. */
-  get faultPairs(): readonly FaultPairTotal[] {
-    return FAULT_PAIRS.map((pair) => ({ pair, seeds: this.#seedCountByFaultPair.get(pair) ?? 0 })).toSorted(
-      (a, b) => a.seeds - b.seeds,
-    );
+  get seedCountsPerFaultPair(): readonly FaultPairTotal[] {
+    return FAULT_PAIRS_TO_COVER.map((pair) => ({
+      pair,
+      seeds: this.#seedCountByFaultPair.get(pair) ?? 0,
+    })).toSorted((a, b) => a.seeds - b.seeds);
   }
 
   /** Faults that some seeds enabled and none injected. */
@@ -145,7 +146,7 @@ export class CampaignTally {
   }
 
   /** The faults that never happened although many seeds enabled them. That indicates a simulator bug, and fails the campaign. */
-  get overdueFaults(): readonly FaultKind[] {
+  get faultsExpectedButNeverInjected(): readonly FaultKind[] {
     return this.#uninjectedFaults(MIN_SEEDS_FOR_FAULT_COVERAGE);
   }
 
@@ -170,7 +171,7 @@ export class CampaignTally {
   }
 
   get passed(): boolean {
-    return this.#failedSeedReports.length === 0 && this.overdueFaults.length === 0;
+    return this.#failedSeedReports.length === 0 && this.faultsExpectedButNeverInjected.length === 0;
   }
 }
 

@@ -6,7 +6,7 @@
  * Example with a retry window of 3: calls 1 to 5 of a frontend took effect, and all still await their responses. A
  * retry of call 4 must be "repeated". A retry of call 2 may also be "expired", because three calls have followed it.
  */
-import { writesOf, type Command, type RoutedCall } from "../../engine/kv/commands/command.ts";
+import { nativePutsOf, type Command, type RetryIds } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { describeCommand } from "./raft/log-matching.ts";
@@ -22,12 +22,12 @@ interface FrontendSessionModel {
 }
 
 interface AllowedOutcomes {
-  readonly dedupResults: readonly ApplyResultKind[];
+  readonly resultsIfDeduplicated: readonly ApplyResultKind[];
   readonly mayTakeEffect: boolean;
 }
 
 export class ExactlyOnceChecker {
-  readonly #retryWindowCalls: number;
+  readonly #maxCallsInRetryWindow: number;
   readonly #sessionsByFrontend = new Map<number, FrontendSessionModel>();
   /** The last write under each pair (clientId, requestId). */
   readonly #lastWriteByRequest = new Map<string, string>();
@@ -37,7 +37,7 @@ export class ExactlyOnceChecker {
 
   /** `retryWindow` is how many calls the servers remember. */
   constructor(retryWindow: number) {
-    this.#retryWindowCalls = retryWindow;
+    this.#maxCallsInRetryWindow = retryWindow;
   }
 
   /** Returns the index of the log entry that wrote `value`, or undefined if no entry did. */
@@ -58,7 +58,7 @@ export class ExactlyOnceChecker {
       return `entry ${index} (${describeCommand(command)}) was ${result}, not ${allowed.join(" or ")}`;
     });
     if (kind !== "applied") return;
-    for (const { key, value } of writesOf(command)) {
+    for (const { key, value } of nativePutsOf(command)) {
       const earlier = this.#logIndexByValue.get(value);
       check("Applied once", earlier === undefined, () => {
         return `entry ${index} writes ${key} = ${value} again, as entry ${earlier} did`;
@@ -74,43 +74,43 @@ export class ExactlyOnceChecker {
   advanceAndGetAllowedResults(command: Command, result: ApplyResultKind): readonly ApplyResultKind[] {
     const { kind, request, routed } = command;
     if (routed !== null) {
-      const { dedupResults, mayTakeEffect } = this.#allowedOutcomes(routed);
-      if (!mayTakeEffect || dedupResults.includes(result)) return dedupResults;
+      const { resultsIfDeduplicated, mayTakeEffect } = this.#allowedOutcomes(routed);
+      if (!mayTakeEffect || resultsIfDeduplicated.includes(result)) return resultsIfDeduplicated;
       this.#recordAppliedCall(routed);
     }
     if (request === null) return ["applied"];
     const pair = `${request.clientId}/${request.requestId}`;
-    const write = JSON.stringify([kind, ...writesOf(command).map(({ key, value }) => [key, value])]);
+    const write = JSON.stringify([kind, ...nativePutsOf(command).map(({ key, value }) => [key, value])]);
     if (this.#lastWriteByRequest.get(pair) === write) return ["repeated"];
     this.#lastWriteByRequest.set(pair, write);
     return ["applied"];
   }
 
-  #allowedOutcomes({ routerId, routerCall }: RoutedCall): AllowedOutcomes {
+  #allowedOutcomes({ routerId, routerCall }: RetryIds): AllowedOutcomes {
     const { applyOrderByCall, lowestPendingCall } = this.#sessionsByFrontend.get(routerId) ?? {
       applyOrderByCall: new Map(),
       lowestPendingCall: 0,
     };
     const order = applyOrderByCall.get(routerCall);
-    if (routerCall < lowestPendingCall) return { dedupResults: ["repeated"], mayTakeEffect: false };
+    if (routerCall < lowestPendingCall) return { resultsIfDeduplicated: ["repeated"], mayTakeEffect: false };
     if (order !== undefined) {
       const refusals: ApplyResultKind[] = this.#mayHaveLeftRetryWindow(order)
         ? ["repeated", "expired"]
         : ["repeated"];
-      return { dedupResults: refusals, mayTakeEffect: false };
+      return { resultsIfDeduplicated: refusals, mayTakeEffect: false };
     }
     const later =
       this.#mayHaveLeftRetryWindow(1) &&
       [...applyOrderByCall].some(([call, at]) => call > routerCall && this.#mayHaveLeftRetryWindow(at));
-    return { dedupResults: later ? ["expired"] : [], mayTakeEffect: true };
+    return { resultsIfDeduplicated: later ? ["expired"] : [], mayTakeEffect: true };
   }
 
   /** Returns whether a call may have left the servers' retry window. `order` is its position among all applied calls. */
   #mayHaveLeftRetryWindow(order: number): boolean {
-    return this.#appliedCallCount - order >= this.#retryWindowCalls;
+    return this.#appliedCallCount - order >= this.#maxCallsInRetryWindow;
   }
 
-  #recordAppliedCall({ routerId, routerCall, pending }: RoutedCall): void {
+  #recordAppliedCall({ routerId, routerCall, pending }: RetryIds): void {
     this.#appliedCallCount += 1;
     const frontend = this.#sessionsByFrontend.get(routerId) ?? {
       applyOrderByCall: new Map<number, number>(),

@@ -1,7 +1,7 @@
 /** Checks the limits on traffic between servers: message size, and the number of messages in flight (rule I4). */
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import { MAX_PIPELINED_MESSAGES } from "../../engine/node/pipeline.ts";
-import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import { findMemberById, type Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
@@ -31,7 +31,7 @@ export class PeerTrafficChecker {
 
   setPeers(peers: Configuration): void {
     for (const { id, incarnation } of this.#peers) {
-      const peer = memberOf(peers, id);
+      const peer = findMemberById(peers, id);
       if (peer === null || peer.incarnation !== incarnation)
         this.#windowResetCountByPeer.set(id, (this.#windowResetCountByPeer.get(id) ?? 0) + 1);
     }
@@ -54,7 +54,7 @@ export class PeerTrafficChecker {
 
   /** Returns the number of non-empty AppendEntries in flight to a peer. */
   inFlightAppendCount(to: MemberId, term: Term): number {
-    return this.#inFlightCountByWindow.get(this.#appendWindowName(to, term)) ?? 0;
+    return this.#inFlightCountByWindow.get(this.#nameOfAppendEntriesWindow(to, term)) ?? 0;
   }
 
   #checkSize(request: PeerRequest): void {
@@ -78,12 +78,12 @@ export class PeerTrafficChecker {
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
     // While the leader searches for a follower's match index, it may send one AppendEntries beyond `maxInflight`.
     return {
-      name: this.#appendWindowName(to, request.term),
+      name: this.#nameOfAppendEntriesWindow(to, request.term),
       limit: this.#settings.maxInflight + 1 + pipelined,
     };
   }
 
-  #appendWindowName(to: MemberId, term: Term): string {
+  #nameOfAppendEntriesWindow(to: MemberId, term: Term): string {
     return `entries to ${this.#peerLabel(to)} in term ${term}`;
   }
 

@@ -24,7 +24,7 @@ import { ExpectedDisk } from "./expected-disk.ts";
 import { LeaderCompletenessChecker } from "./raft/leader-completeness.ts";
 import { LeadershipTransferChecker } from "./raft/leadership-transfer.ts";
 import { LeaseChecker } from "./lease-times.ts";
-import { isSameEntry, LogMatchingChecker } from "./raft/log-matching.ts";
+import { haveSamePayload, LogMatchingChecker } from "./raft/log-matching.ts";
 import { MembershipResponseChecker } from "./raft/membership-answers.ts";
 import { MembershipChecker } from "./raft/membership.ts";
 import {
@@ -42,20 +42,20 @@ interface CheckOptions {
   readonly timeline: Timeline;
   /** The configuration of the new cluster. */
   readonly initialConfiguration: Configuration;
-  readonly retryWindowCalls: number;
+  readonly maxCallsInRetryWindow: number;
   readonly leaseClockSpeedup: number;
   /** The cluster version with which the cluster was bootstrapped. */
   readonly firstVersion?: number;
 }
 
-export class Checks {
+export class InvariantCheckers {
   readonly committedLog = new CommittedLog();
   /** The expected disk content of each server, by id. */
   readonly #expectedDisks: ExpectedDisk[] = [];
   readonly expectedDiskOf = (id: MemberId): ExpectedDisk => (this.#expectedDisks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
   readonly #lastStatusByServer = new Map<MemberId, RaftStatus>();
-  readonly configurations: ConfigurationTracker;
+  readonly configurationTracker: ConfigurationTracker;
   readonly electionChecker: ElectionSafetyChecker;
   readonly #leaderCompletenessChecker = new LeaderCompletenessChecker(this.committedLog);
   readonly #logMatchingChecker = new LogMatchingChecker();
@@ -73,31 +73,34 @@ export class Checks {
   constructor({
     timeline,
     initialConfiguration,
-    retryWindowCalls,
+    maxCallsInRetryWindow,
     leaseClockSpeedup,
     firstVersion,
   }: CheckOptions) {
-    this.configurations = new ConfigurationTracker(initialConfiguration);
+    this.configurationTracker = new ConfigurationTracker(initialConfiguration);
     this.electionChecker = new ElectionSafetyChecker(
       this.committedLog,
-      this.configurations,
+      this.configurationTracker,
       this.expectedDiskOf,
     );
     this.stateMachineChecker = new StateMachineSafetyChecker(
       this.committedLog,
-      retryWindowCalls,
+      maxCallsInRetryWindow,
       firstVersion,
     );
-    this.#exactlyOnceChecker = new ExactlyOnceChecker(retryWindowCalls);
+    this.#exactlyOnceChecker = new ExactlyOnceChecker(maxCallsInRetryWindow);
     this.clientResponseChecker = new ClientResponseChecker(this.#exactlyOnceChecker);
-    this.timeoutChecker = new TimeoutChecker(timeline, this.configurations);
+    this.timeoutChecker = new TimeoutChecker(timeline, this.configurationTracker);
     this.leaseChecker = new LeaseChecker(timeline, this.stateMachineChecker.model, leaseClockSpeedup);
     this.#membershipChecker = new MembershipChecker(
-      this.configurations,
+      this.configurationTracker,
       this.expectedDiskOf,
       this.timeoutChecker,
     );
-    this.membershipResponseChecker = new MembershipResponseChecker(this.committedLog, this.configurations);
+    this.membershipResponseChecker = new MembershipResponseChecker(
+      this.committedLog,
+      this.configurationTracker,
+    );
   }
 
   /** Checks the state that server `id` recovered at its start. `damaged` is true if its files were damaged since it last ran. */
@@ -106,7 +109,7 @@ export class Checks {
     this.electionChecker.onServerStarted(id);
     this.expectedDiskOf(id).onRecovered(recovered, damaged);
     const { members: configuration, membersFrom: index = 0 } = recovered.identity;
-    this.configurations.onServerStarted(id, { index, configuration });
+    this.configurationTracker.onServerStarted(id, { index, configuration });
     const { snapshot } = recovered;
     if (snapshot !== null) this.checkSnapshot(id, snapshot.info.position, snapshot.configuration);
   }
@@ -115,7 +118,10 @@ export class Checks {
    * Records that server `id` is about to start with repaired files. Returns whether it rebuilt its damaged files, or
    * rejoined with empty ones.
    */
-  onRepaired(id: MemberId, { hardState, snapshot, log }: RecoveredStorage): "rebuilt" | "rejoined" {
+  recordAndClassifyRepair(
+    id: MemberId,
+    { hardState, snapshot, log }: RecoveredStorage,
+  ): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
     // A server that has rejoined normally abstains from elections. If the cluster has had no election yet, it is
     // instead in term 1 with a vote for itself.
@@ -136,24 +142,25 @@ export class Checks {
    * can then be elected without that voter, so `id` may safely keep voting after losing its log tail (rule P17).
    */
   #soleOtherVoterHasAllCommits(id: MemberId): boolean {
-    const [other, ...more] = votersOf(this.configurations.committedConfiguration).filter(
+    const [other, ...more] = votersOf(this.configurationTracker.committedConfiguration).filter(
       (voter) => voter !== id,
     );
-    if (other === undefined || more.length > 0 || this.configurations.votersOf(id).length > 2) return false;
+    if (other === undefined || more.length > 0 || this.configurationTracker.votersAccordingTo(id).length > 2)
+      return false;
     const { lastIndex } = this.committedLog;
     return this.expectedDiskOf(other).hasDurableEntry(lastIndex, this.committedLog.termAt(lastIndex) ?? 0);
   }
 
   /** Records that server `id` has lost its disk, and rejoins with new files. */
   onDiskReplaced(id: MemberId, hardState: HardState): void {
-    this.configurations.forgetServer(id);
+    this.configurationTracker.forgetServer(id);
     this.electionChecker.onDiskReplaced(id, hardState);
     this.expectedDiskOf(id).onDiskReplaced(hardState);
   }
 
   /** Records that server `id` gets new files to join the cluster. `committed` is the cluster's commit index at that time. */
   onServerJoined(id: MemberId, hardState: HardState, committed: LogIndex): void {
-    this.configurations.forgetServer(id);
+    this.configurationTracker.forgetServer(id);
     this.electionChecker.onDiskReplaced(id, hardState);
     this.electionChecker.onServerJoined(id, committed);
     this.#expectedDisks[id] = new ExpectedDisk(hardState);
@@ -176,7 +183,7 @@ export class Checks {
   }
 
   /** Checks that server `id` sends a RequestVote only after its vote for itself is durable. */
-  checkRequest(id: MemberId, request: PeerRequest): void {
+  checkOwnVoteIfRequestVote(id: MemberId, request: PeerRequest): void {
     if (request.kind === "requestVote") this.electionChecker.onVote(id, request, id);
   }
 
@@ -188,12 +195,12 @@ export class Checks {
       const index = request.prevLogIndex + request.entries.length;
       const term = request.entries.at(-1)?.term ?? request.prevLogTerm;
       if (!reply.success) return;
-      checkAcceptedInCurrentTerm(id, request, reply.term);
+      checkTermOfAcceptedRequest(id, request, reply.term);
       this.#durabilityChecker.checkAck(id, { index, term }, reply.term < currentTerm);
     } else if (request.kind === "snapshotChunk" && reply.kind === "snapshotChunkReply") {
       const { position } = request.info;
       if (!reply.installed) return;
-      checkAcceptedInCurrentTerm(id, request, reply.term);
+      checkTermOfAcceptedRequest(id, request, reply.term);
       this.#durabilityChecker.checkAck(id, position, reply.term < currentTerm);
     }
   }
@@ -228,13 +235,14 @@ export class Checks {
       this.leaderTransferChecker.checkAfterEvent(before, status);
     }
     this.#lastStatusByServer.set(id, status);
-    this.configurations.scanNewEntries(node);
+    this.configurationTracker.scanNewEntries(node);
     const isNewLeader = before?.role !== "leader" || before.currentTerm !== status.currentTerm;
     if (status.role === "leader" && isNewLeader) {
       this.electionChecker.onBecameLeader(status);
       this.#leaderCompletenessChecker.onBecameLeader(status, node);
     }
-    if (before !== undefined) this.#leaderCompletenessChecker.checkAfterEvent(before, status, node);
+    if (before !== undefined)
+      this.#leaderCompletenessChecker.checkLeaderCommitsOnlyOwnTerm(before, status, node);
     for (let index = (before?.commitIndex ?? 0) + 1; index <= status.commitIndex; index += 1) {
       // Skip compacted entries: `checkSnapshot` has verified the index and term of the snapshot that covers them.
       if (index >= status.firstLogIndex) this.#onCommit(node.entryAt(index), status);
@@ -245,7 +253,7 @@ export class Checks {
   /** Checks that an entry which server `id` has read from a log file is the committed one (rule S7). */
   checkEntryFromDisk(id: MemberId, entry: Entry): void {
     const known = this.committedLog.entryAt(entry.index);
-    check("Log Matching", known?.term === entry.term && isSameEntry(known, entry), () => {
+    check("Log Matching", known?.term === entry.term && haveSamePayload(known, entry), () => {
       return `server ${id} reads entry ${entry.index} of term ${entry.term} from its disk, which is not the committed one`;
     });
   }
@@ -254,7 +262,7 @@ export class Checks {
    * Returns a view of the node that can also read entries evicted from its memory. The view takes those entries from
    * `committedLog`. The node's copies on disk are checked separately, by `checkEntryFromDisk`.
    */
-  fullLogView(node: ObservedNode): ObservedNode {
+  nodeViewWithEvictedEntries(node: ObservedNode): ObservedNode {
     return {
       status: () => node.status(),
       termAt: (index) => node.termAt(index),
@@ -277,14 +285,14 @@ export class Checks {
       return;
     }
     this.committedLog.add(entry, currentTerm);
-    this.configurations.onCommitted(entry);
-    this.#durabilityChecker.checkCommit(id, entry, this.configurations.votersOf(id));
+    this.configurationTracker.onCommitted(entry);
+    this.#durabilityChecker.checkCommit(id, entry, this.configurationTracker.votersAccordingTo(id));
   }
 
   /** Called when a server begins to apply a command. Clients may see its effects from now on. */
   onApplyBegin(index: LogIndex, command: Command): void {
     const { currentTimeAndRevision } = this.leaseChecker;
-    if (this.stateMachineChecker.onApplyBegin(index, command))
+    if (this.stateMachineChecker.tryApplyToReferenceModel(index, command))
       this.leaseChecker.onApplied(command, currentTimeAndRevision);
   }
 
@@ -297,7 +305,7 @@ export class Checks {
 }
 
 /** Checks that a server accepts no entries or snapshots from the leader of an earlier term (Raft figure 2). */
-function checkAcceptedInCurrentTerm(
+function checkTermOfAcceptedRequest(
   id: MemberId,
   { kind, term }: { kind: string; term: Term },
   currentTerm: Term,
@@ -318,7 +326,7 @@ function isStatusUnchanged(before: RaftStatus, after: RaftStatus): boolean {
     before.firstLogIndex === after.firstLogIndex &&
     before.snapshotIndex === after.snapshotIndex &&
     before.noopIndex === after.noopIndex &&
-    before.transferTo === after.transferTo &&
+    before.leaderTransferTarget === after.leaderTransferTarget &&
     before.configuration === after.configuration
   );
 }

@@ -1,5 +1,5 @@
 /** Checks responses to clients: a write is acknowledged only once committed, and a read sees all acknowledged writes. */
-import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
+import { nativePutsOf, type Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex, MemberId } from "../../engine/raft/entry.ts";
@@ -8,7 +8,7 @@ import { check } from "./violation.ts";
 
 export class ClientResponseChecker {
   readonly #exactlyOnceChecker: ExactlyOnceChecker;
-  #acknowledgedIndex: LogIndex = 0;
+  #highestIndexAckedToClients: LogIndex = 0;
   #highestSeenRevision: Revision = 0;
 
   constructor(appliedOnce: ExactlyOnceChecker) {
@@ -16,13 +16,13 @@ export class ClientResponseChecker {
   }
 
   /** The highest log index of any write that has been acknowledged to a client. */
-  get acknowledgedIndex(): LogIndex {
-    return this.#acknowledgedIndex;
+  get highestIndexAckedToClients(): LogIndex {
+    return this.#highestIndexAckedToClients;
   }
 
   /** Checks that server `id` has applied a write before it acknowledges the write to a client. */
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
-    for (const { key, value } of writesOf(command)) {
+    for (const { key, value } of nativePutsOf(command)) {
       const index = this.#exactlyOnceChecker.indexThatWrote(value);
       // A call that arrives after its client gave up is reported as "repeated", even if it never took effect. No client
       // receives that response. The linearizability check covers the responses that clients do receive.
@@ -35,7 +35,7 @@ export class ClientResponseChecker {
       check("Committed before acknowledged", (index ?? 0) <= appliedIndex, () => {
         return `server ${id} reports that ${key} = ${value} is written, which is entry ${index}, but has applied only ${appliedIndex}`;
       });
-      this.#acknowledgedIndex = Math.max(this.#acknowledgedIndex, index ?? 0);
+      this.#highestIndexAckedToClients = Math.max(this.#highestIndexAckedToClients, index ?? 0);
     }
   }
 
@@ -55,7 +55,7 @@ export class ClientResponseChecker {
 
   /**
    * Checks that a read sees every write acknowledged before it arrived (rules L1 to L4). `acknowledgedBefore` is the
-   * value of `acknowledgedIndex` at that time.
+   * value of `highestIndexAckedToClients` at that time.
    */
   checkRead(id: MemberId, acknowledgedBefore: LogIndex, appliedIndex: LogIndex): void {
     check("Linearizable reads", appliedIndex >= acknowledgedBefore, () => {

@@ -26,12 +26,12 @@ export class ExpectedDisk {
   #entryTerms: Term[] = [];
   #snapshotIndex: LogIndex = 0;
   /** The index of a snapshot that is being installed. The log after it may already be gone. */
-  #installingSnapshotIndex: LogIndex | null = null;
+  #indexOfSnapshotBeingInstalled: LogIndex | null = null;
   /** The `entryKey` of every entry that was ever durable, including entries that were truncated later. */
   readonly #everDurableEntries = new Set<number>();
   #hardState: HardState;
   /** The latest hard state that the store was asked to write. It may reach the disk before the store reports it as durable. */
-  #requestedHardState: HardState;
+  #lastHardStateSentToStorage: HardState;
   /**
    * The contents of the disks that this server has lost. They are kept until it has caught up, because a leader may
    * still count their entries towards a quorum.
@@ -46,7 +46,7 @@ export class ExpectedDisk {
    */
   constructor(hardState = INITIAL_HARD_STATE) {
     this.#hardState = hardState;
-    this.#requestedHardState = hardState;
+    this.#lastHardStateSentToStorage = hardState;
   }
 
   get hardState(): HardState {
@@ -55,7 +55,7 @@ export class ExpectedDisk {
 
   /** Whether the store is installing a leader's snapshot. */
   get isInstallingSnapshot(): boolean {
-    return this.#installingSnapshotIndex !== null;
+    return this.#indexOfSnapshotBeingInstalled !== null;
   }
 
   /** The index of the last durable entry. */
@@ -95,10 +95,10 @@ export class ExpectedDisk {
 
   /** Records the start of a disk write. Entries that the write truncates no longer count as durable. */
   onPersistBegin({ hardState, writes }: PendingDiskWrites): void {
-    this.#requestedHardState = hardState ?? this.#requestedHardState;
+    this.#lastHardStateSentToStorage = hardState ?? this.#lastHardStateSentToStorage;
     for (const write of writes) {
       if (write.kind === "truncate") this.#truncate(write.from - 1);
-      else if (write.kind === "install") this.#installingSnapshotIndex = write.snapshot.index;
+      else if (write.kind === "install") this.#indexOfSnapshotBeingInstalled = write.snapshot.index;
     }
   }
 
@@ -106,7 +106,7 @@ export class ExpectedDisk {
   onPersisted({ hardState, writes }: PendingDiskWrites): void {
     if (this.#hardState.abstainsUntil !== null && hardState?.abstainsUntil === null) this.#lostDisks = [];
     this.#hardState = hardState ?? this.#hardState;
-    this.#installingSnapshotIndex = null;
+    this.#indexOfSnapshotBeingInstalled = null;
     for (const write of writes) this.#applyLogWrite(write);
     // Mark entries as durable only after applying the whole batch. An entry that the same batch appends and then
     // truncates was never durable.
@@ -164,8 +164,8 @@ export class ExpectedDisk {
     this.#hasLostLogTail = false;
     this.checkRecovery(found, damaged);
     this.#hardState = hardState;
-    this.#requestedHardState = hardState;
-    this.#installingSnapshotIndex = null;
+    this.#lastHardStateSentToStorage = hardState;
+    this.#indexOfSnapshotBeingInstalled = null;
     this.#replaceBySnapshot(base);
     this.#snapshotIndex = snapshot?.info.position.index ?? 0;
     for (let index = base.index + 1; index <= terms.lastIndex; index += 1) {
@@ -180,7 +180,7 @@ export class ExpectedDisk {
    * were damaged, the newest snapshot may be missing, as long as the log holds all its entries.
    */
   checkRecovery({ hardState, snapshot, log }: RecoveredStorage, damaged: boolean): void {
-    const isKnown = [this.#hardState, this.#requestedHardState].some((each) =>
+    const isKnown = [this.#hardState, this.#lastHardStateSentToStorage].some((each) =>
       isSameHardState(each, hardState),
     );
     check("Recovery", isKnown, () => {
@@ -201,7 +201,7 @@ export class ExpectedDisk {
   /** Checks that every durable entry after the snapshot was recovered. */
   #checkEntries(snapshotIndex: LogIndex, recoveredTermAt: (index: LogIndex) => Term | undefined): void {
     const wasInstalled =
-      this.#installingSnapshotIndex !== null && snapshotIndex >= this.#installingSnapshotIndex;
+      this.#indexOfSnapshotBeingInstalled !== null && snapshotIndex >= this.#indexOfSnapshotBeingInstalled;
     const lastIndex = wasInstalled ? 0 : this.#entryTerms.length;
     for (let index = snapshotIndex + 1; index <= lastIndex; index += 1) {
       const term = this.#entryTerms[index - 1];
@@ -232,12 +232,12 @@ export class ExpectedDisk {
 
   /** Records a rebuild of damaged files. The term may have risen, and a snapshot may have replaced a conflicting log. */
   onRebuilt(hardState: HardState, snapshot: LogPosition = LOG_ORIGIN): void {
-    // Compare with the durable term, not with `#requestedHardState`. A rebuild is allowed to lose a term or vote whose
+    // Compare with the durable term, not with `#lastHardStateSentToStorage`. A rebuild is allowed to lose a term or vote whose
     // write had not finished, because it was never sent to a peer.
-    if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
+    if (hardState.currentTerm > this.#hardState.currentTerm) this.#lastHardStateSentToStorage = hardState;
     if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
     const { index, term } = snapshot;
-    if ((this.termAt(index) || term) !== term) this.#installingSnapshotIndex = index;
+    if ((this.termAt(index) || term) !== term) this.#indexOfSnapshotBeingInstalled = index;
   }
 
   /**
@@ -255,8 +255,8 @@ export class ExpectedDisk {
 
   #recordTruncatedTail({ currentTerm, abstainsUntil }: HardState): void {
     this.#hardState = { ...this.#hardState, abstainsUntil };
-    if (this.#requestedHardState.currentTerm === currentTerm)
-      this.#requestedHardState = { ...this.#requestedHardState, abstainsUntil };
+    if (this.#lastHardStateSentToStorage.currentTerm === currentTerm)
+      this.#lastHardStateSentToStorage = { ...this.#lastHardStateSentToStorage, abstainsUntil };
     this.onLogTailLost();
   }
 
@@ -266,10 +266,10 @@ export class ExpectedDisk {
     this.#hasLostLogTail = false;
     this.#entryTerms = [];
     this.#snapshotIndex = 0;
-    this.#installingSnapshotIndex = null;
+    this.#indexOfSnapshotBeingInstalled = null;
     this.#everDurableEntries.clear();
     this.#hardState = hardState;
-    this.#requestedHardState = hardState;
+    this.#lastHardStateSentToStorage = hardState;
   }
 }
 

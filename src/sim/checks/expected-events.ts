@@ -74,7 +74,7 @@ export class WatchEventChecker {
   }
 
   /** Checks a "compacted" response, and expects events from `revision` on. */
-  checkCompacted(revision: Revision): void {
+  checkCompactedResponse(revision: Revision): void {
     const { compactedRevision } = this.#model;
     check("Watches", this.#nextRevision < revision && revision <= compactedRevision, () => {
       return `a watch from revision ${this.#nextRevision} on is told that ${revision} was compacted; it is ${compactedRevision}`;

@@ -42,13 +42,13 @@ export class LeaseChecker {
   readonly #timeline: Timeline;
   readonly #model: StoreModel;
   /** The shortest virtual time in which a leader may count down one second of TTL. */
-  readonly #minUsPerTtlSecond: number;
+  readonly #shortestLeaseSecondInUs: number;
   readonly #lifetimes = new Map<LeaseId, LeaseLifetime[]>();
 
   constructor(timeline: Timeline, model: StoreModel, leaseSpeed: number) {
     this.#timeline = timeline;
     this.#model = model;
-    this.#minUsPerTtlSecond = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
+    this.#shortestLeaseSecondInUs = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
   }
 
   get currentTimeAndRevision(): TimeAndRevision {
@@ -59,7 +59,7 @@ export class LeaseChecker {
   onApplied(command: Command, moment: TimeAndRevision): void {
     if (command.kind === "grantLease") {
       const { lease, ttlSeconds } = command;
-      const promisedUs = moment.atUs + ttlSeconds * this.#minUsPerTtlSecond;
+      const promisedUs = moment.atUs + ttlSeconds * this.#shortestLeaseSecondInUs;
       this.#lifetimes.set(lease, [
         ...this.#lifetimesOf(lease),
         { ttlSeconds, grantedAt: moment, earliestExpiryUs: promisedUs, previousExpiries: [], endedAt: null },
@@ -76,7 +76,7 @@ export class LeaseChecker {
   /** Checks a LeaseKeepAlive response. `seconds` is 0 if the lease has ended. */
   checkRenewal(lease: LeaseId, seconds: number, sent: TimeAndRevision): void {
     if (seconds === 0) return this.#checkRemainingTtl(lease, 0, sent, "cannot be renewed");
-    const [life, ...others] = this.#lifetimesOverlappingCall(lease, sent, seconds);
+    const [life, ...others] = this.#lifetimesNotEndedBeforeCall(lease, sent, seconds);
     check(
       "Leases",
       life !== undefined,
@@ -84,7 +84,10 @@ export class LeaseChecker {
     );
     if (life === undefined || others.length > 0) return;
     life.previousExpiries.push({ earliestExpiryUs: life.earliestExpiryUs, replacedUs: this.#timeline.nowUs });
-    life.earliestExpiryUs = Math.max(life.earliestExpiryUs, sent.atUs + seconds * this.#minUsPerTtlSecond);
+    life.earliestExpiryUs = Math.max(
+      life.earliestExpiryUs,
+      sent.atUs + seconds * this.#shortestLeaseSecondInUs,
+    );
     // If the lease expired while the response was in transit, check that it lasted as long as this renewal promised.
     this.#checkExpiry(lease, life);
   }
@@ -98,9 +101,9 @@ export class LeaseChecker {
     const what = `is said to have ${remainingSeconds} of ${ttlSeconds} s left`;
     const isPossible =
       remainingSeconds === -1
-        ? this.#lifetimeSpanningCall(lease, sent) === null
+        ? this.#lifetimeThatCoversWholeCall(lease, sent) === null
         : remainingSeconds <= ttlSeconds &&
-          this.#lifetimesOverlappingCall(lease, sent, ttlSeconds).length > 0;
+          this.#lifetimesNotEndedBeforeCall(lease, sent, ttlSeconds).length > 0;
     check("Leases", isPossible, () => `lease ${lease} ${what}, which it never had during the call`);
     // Allow one second more, because servers round the remaining TTL down.
     this.#checkRemainingTtl(lease, remainingSeconds + 1, sent, what);
@@ -139,7 +142,7 @@ export class LeaseChecker {
   }
 
   /** Returns the lifetimes of this lease id that have a TTL of `seconds` and had not ended when the call was sent. */
-  #lifetimesOverlappingCall(
+  #lifetimesNotEndedBeforeCall(
     lease: LeaseId,
     sent: TimeAndRevision,
     seconds: number,
@@ -149,19 +152,19 @@ export class LeaseChecker {
     );
   }
 
-  #lifetimeSpanningCall(lease: LeaseId, sent: TimeAndRevision): LeaseLifetime | null {
+  #lifetimeThatCoversWholeCall(lease: LeaseId, sent: TimeAndRevision): LeaseLifetime | null {
     const life = this.#lifetimesOf(lease).at(-1);
     return life?.endedAt === null && life.grantedAt.atUs < sent.atUs ? life : null;
   }
 
   #checkRemainingTtl(lease: LeaseId, maxSeconds: number, sent: TimeAndRevision, what: string): void {
-    const life = this.#lifetimeSpanningCall(lease, sent);
+    const life = this.#lifetimeThatCoversWholeCall(lease, sent);
     // Use the expiry time that applied when the request was sent. A renewal that was acknowledged since then may have
     // reached the server after this request.
     const promisedUs =
       (life?.previousExpiries.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.earliestExpiryUs ??
       0;
-    const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#minUsPerTtlSecond;
+    const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#shortestLeaseSecondInUs;
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
 

@@ -17,19 +17,19 @@ import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerPaths } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
-import { versionListsIn } from "../../engine/kv/txn/result-codec.ts";
+import { keyVersionListsIn } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
 import type { PeerTrafficChecker } from "./bounded-queues.ts";
-import type { Checks } from "./checks.ts";
+import type { InvariantCheckers } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
 import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
 
 export class ObservedStateMachine extends KvStateMachine {
   readonly #serverId: MemberId;
-  readonly #checks: Checks;
+  readonly #checks: InvariantCheckers;
   /** Counts the events that invalidate pinned revisions, such as a snapshot replacing the state. */
   pinInvalidationCount = 0;
   /** The command that is being applied over several steps, if any. */
@@ -40,7 +40,7 @@ export class ObservedStateMachine extends KvStateMachine {
 
   constructor(
     id: MemberId,
-    checks: Checks,
+    checks: InvariantCheckers,
     { settings, faultCounter }: Pick<SimEnvironment, "settings" | "faultCounter">,
   ) {
     super(settings.retryWindow, settings.store);
@@ -101,8 +101,8 @@ export class ObservedStateMachine extends KvStateMachine {
 
   #hasLostValue(result: OperationResult): boolean {
     const { unrepaired } = this.store.segments.damagedValues;
-    return versionListsIn(result).some((list) =>
-      [...list].some(({ id }) => unrepaired.get(id)?.copySearchState === "lost"),
+    return keyVersionListsIn(result).some((list) =>
+      [...list].some(({ id }) => unrepaired.get(id)?.intactCopySearchState === "lost"),
     );
   }
 
@@ -138,7 +138,7 @@ const SNAPSHOTS_PER_DIGEST_CHECK = 8;
 
 export interface StorageObserver {
   readonly id: MemberId;
-  readonly checks: Checks;
+  readonly checks: InvariantCheckers;
   readonly node: () => ObservedNode;
   readonly faultCounter: FaultCounter;
   readonly filePaths: ServerPaths;
@@ -148,7 +148,7 @@ export interface StorageObserver {
   readonly onPersisted: () => void;
 }
 
-export function observeStorage(storage: Storage, observer: StorageObserver): Storage {
+export function wrapStorageWithChecks(storage: Storage, observer: StorageObserver): Storage {
   const { id, checks, node, faultCounter, filePaths, filesAfterPowerLoss, onPersisted } = observer;
   let snapshots = 0;
   const checkCheckpoint = async (): Promise<void> => {
@@ -171,16 +171,16 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       return storage.hasDamagedValues;
     },
     replacedFiles: storage.replacedFiles,
-    firstIndexWithinBytes: (index, maxBytes) => storage.firstIndexWithinBytes(index, maxBytes),
-    verifyNextWrittenChunk: () => storage.verifyNextWrittenChunk(),
+    oldestIndexWithinBytesOf: (index, maxBytes) => storage.oldestIndexWithinBytesOf(index, maxBytes),
+    continueVerifyingCheckpoint: () => storage.continueVerifyingCheckpoint(),
     readLog: async (from, limits) => {
       const read = await storage.readLog(from, limits);
       if (read !== null && from < node().status().firstLogIndex) faultCounter.increment("oldEntriesSent");
       for (const entry of read?.entries ?? []) checks.checkEntryFromDisk(id, entry);
       return read;
     },
-    spill: (segments) => storage.spill(segments),
-    writeBack: (minBytes) => storage.writeBack(minBytes),
+    writeBufferedSegmentData: (segments) => storage.writeBufferedSegmentData(segments),
+    flushDirtySegmentPages: (minBytes) => storage.flushDirtySegmentPages(minBytes),
     lookUpCopyOfDamagedValue: (name) => storage.lookUpCopyOfDamagedValue(name),
     scrubNextChunk: () => storage.scrubNextChunk(),
     fileScrubber: storage.fileScrubber,
@@ -271,7 +271,9 @@ function observeIncomingSnapshot(
 /** Returns the state that a snapshot holds. */
 function decodeSnapshotState({ index }: LogPosition, sections: readonly string[]): KvState {
   const loader = new KvStateLoader(index);
-  const refusal = sections.map((section) => loader.add(section)).find((why) => why !== null);
+  const refusal = sections
+    .map((section) => loader.loadSectionOrReturnError(section))
+    .find((why) => why !== null);
   const state = refusal === undefined ? loader.finish() : null;
   check("State Machine Safety", state !== null, () => {
     return `snapshot ${index} is invalid: ${refusal ?? "incomplete"}`;
@@ -290,14 +292,14 @@ export interface ObservedServer {
 export function observeTransport(
   transport: Transport,
   server: ObservedServer,
-  checks: Checks,
+  checks: InvariantCheckers,
   queues: PeerTrafficChecker,
 ): Transport {
   const { id } = server;
   return {
     ...transport,
     send: (to, request, settle) => {
-      checks.checkRequest(id, request);
+      checks.checkOwnVoteIfRequestVote(id, request);
       if (request.kind === "timeoutNow" && server.node !== null)
         checks.leaderTransferChecker.onTimeoutNowSent(server.node, to);
       const onOutcome = queues.onSend(to, request);

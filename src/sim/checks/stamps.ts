@@ -13,7 +13,7 @@ import { DAY_MS } from "../../base/time.ts";
 /** The wall-clock time at which a run begins. Correct clocks stay within a day of it. */
 export const START_WALL_TIME_MS = 1_800_000_000_000;
 /** The wrong times to which all clocks may jump together: five years ahead, or 1970. */
-export const CLOCK_JUMP_TARGETS_MS: readonly number[] = [START_WALL_TIME_MS + 1.6e11, 60_000];
+export const WALL_TIMES_AFTER_CLOCK_JUMP_MS: readonly number[] = [START_WALL_TIME_MS + 1.6e11, 60_000];
 
 export class RevisionStampChecker {
   /**
@@ -39,7 +39,7 @@ export class RevisionStampChecker {
   ): void {
     if (clusterVersion < 3) return;
     const { timeMs = 0, author = "" } = command;
-    const isShared = [START_WALL_TIME_MS, ...CLOCK_JUMP_TARGETS_MS].some(
+    const isShared = [START_WALL_TIME_MS, ...WALL_TIMES_AFTER_CLOCK_JUMP_MS].some(
       (ms) => Math.abs(timeMs - ms) < DAY_MS,
     );
     check("Stamps", timeMs > 0 && isShared, () => {
@@ -75,11 +75,11 @@ export class RevisionStampChecker {
       ...history.between(compactedRevision, revision),
     ];
     for (const at of new Set(versions.flatMap((version) => version?.modRevision ?? []))) {
-      const record = stamps.blockRecordFor(at);
+      const record = stamps.storedStampBlockFor(at);
       if (record === null && !this.mayHaveLostStamps) this.#checkRevision(id, store, at);
       check(
         "Stamps",
-        record === null || record.valueChecksum === complete.stamps.blockRecordFor(at)?.valueChecksum,
+        record === null || record.valueChecksum === complete.stamps.storedStampBlockFor(at)?.valueChecksum,
         () => {
           return `server ${id} has saved other stamps around revision ${at} than the log gives`;
         },

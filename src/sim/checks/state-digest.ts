@@ -16,7 +16,7 @@ export function stateDigest(
   { appliedIndex, store, retryWindow, auth, clusterInfo }: KvState,
   lostAnswers: ReadonlySet<number> = new Set(),
 ): string {
-  const { requests, calls, sessions } = retryWindow.freeze();
+  const { requests, calls, sessions } = retryWindow.frozenCopy();
   return [
     appliedIndex,
     store.revision,
@@ -62,7 +62,7 @@ export function authDigest({ revision, tokenKey, users, roles }: AuthState): str
 }
 
 function keysDigest(store: RevisionStore): string {
-  const versions = [...store.versionsAt(FULL_KEY_RANGE, store.writer.pendingRevision)].filter(
+  const versions = [...store.versionsAt(FULL_KEY_RANGE, store.writer.revisionIfCommitted)].filter(
     (each) => each !== null,
   );
   return digestOf(

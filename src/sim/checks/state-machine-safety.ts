@@ -10,7 +10,7 @@ import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
-import { describeCommand, isSameCommand, isSameEntry } from "./raft/log-matching.ts";
+import { describeCommand, isSameCommand, haveSamePayload } from "./raft/log-matching.ts";
 import { RevisionStampChecker } from "./stamps.ts";
 import { changesMatchModel, historyMatchesModel } from "./store-changes.ts";
 import { check } from "./violation.ts";
@@ -27,12 +27,12 @@ export class StateMachineSafetyChecker {
   /** The commands that `#referenceStateMachine` has applied, from index 1. null stands for an entry without a command. */
   readonly #referenceCommandLog: (Command | null)[] = [];
   /** The revision and the compacted revision after each entry, by log index. Index 0 describes the empty store. */
-  readonly #revisionSummaryByIndex: string[] = [];
+  readonly #formattedRevisionsByLogIndex: string[] = [];
   /**
    * State machines that replay the log to verify snapshots, by descending applied index. They are kept so that later
    * replays need not start at entry 1.
    */
-  readonly #replayStateMachines: KvStateMachine[] = [];
+  readonly #stateMachinesForLogReplay: KvStateMachine[] = [];
   readonly #appliedCommands = new Map<LogIndex, AppliedCommand>();
   readonly #lostResponseIndexes = new Set<LogIndex>();
   readonly #initialClusterVersion: number | undefined;
@@ -43,11 +43,11 @@ export class StateMachineSafetyChecker {
     this.#committedLog = committed;
     this.#initialClusterVersion = firstVersion;
     this.model = new StoreModel(firstVersion);
-    this.#referenceStateMachine = this.#emptyMachine(retryWindow);
-    this.#revisionSummaryByIndex.push(formatRevisions(this.#referenceStateMachine));
+    this.#referenceStateMachine = this.#createEmptyStateMachine(retryWindow);
+    this.#formattedRevisionsByLogIndex.push(formatRevisions(this.#referenceStateMachine));
   }
 
-  #emptyMachine(retryWindow: number): KvStateMachine {
+  #createEmptyStateMachine(retryWindow: number): KvStateMachine {
     const machine = new KvStateMachine(retryWindow);
     machine.setInitialClusterVersion(this.#initialClusterVersion);
     return machine;
@@ -56,7 +56,7 @@ export class StateMachineSafetyChecker {
   /** Checks that the entry which server `id` commits equals `known`, which another server committed at the same index. */
   checkSameEntry(id: MemberId, entry: Entry, known: Entry): void {
     const { index, term } = entry;
-    check("State Machine Safety", known.term === term && isSameEntry(known, entry), () => {
+    check("State Machine Safety", known.term === term && haveSamePayload(known, entry), () => {
       return `server ${id} committed entry ${index} of term ${term}, another server entry ${index} of term ${known.term}`;
     });
   }
@@ -97,7 +97,7 @@ export class StateMachineSafetyChecker {
   /** Checks a durable checkpoint's keys and history against the model. `withDigest` adds a costly check of the whole state. */
   checkCheckpoint(id: MemberId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
-    const isAtIndex = this.#revisionSummaryByIndex[index] === formatRevisions(state);
+    const isAtIndex = this.#formattedRevisionsByLogIndex[index] === formatRevisions(state);
     check("State Machine Safety", isAtIndex && historyMatchesModel(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
@@ -117,7 +117,7 @@ export class StateMachineSafetyChecker {
    * true if the command took effect. Returns false if it was refused, is a retry, or was already begun by another
    * server.
    */
-  onApplyBegin(index: LogIndex, command: Command): boolean {
+  tryApplyToReferenceModel(index: LogIndex, command: Command): boolean {
     if (index !== this.#referenceStateMachine.appliedIndex + 1) return false;
     const { model } = this;
     const next = model.revision + 1;
@@ -175,7 +175,7 @@ export class StateMachineSafetyChecker {
 
   #recordApplied(command: Command | null): void {
     this.#referenceCommandLog.push(command);
-    this.#revisionSummaryByIndex.push(formatRevisions(this.#referenceStateMachine));
+    this.#formattedRevisionsByLogIndex.push(formatRevisions(this.#referenceStateMachine));
   }
 
   /**
@@ -184,10 +184,12 @@ export class StateMachineSafetyChecker {
    */
   #stateDigestAtIndex(index: LogIndex): string | null {
     if (index > this.#referenceCommandLog.length) return null;
-    let replay = this.#replayStateMachines.find(({ appliedIndex }) => appliedIndex <= index);
+    let replay = this.#stateMachinesForLogReplay.find(({ appliedIndex }) => appliedIndex <= index);
     if (replay === undefined)
-      this.#replayStateMachines.push(
-        (replay = this.#emptyMachine(this.#referenceStateMachine.retryWindow.capacity)),
+      this.#stateMachinesForLogReplay.push(
+        (replay = this.#createEmptyStateMachine(
+          this.#referenceStateMachine.retryWindow.maxRememberedRequests,
+        )),
       );
     for (const command of this.#referenceCommandLog.slice(replay.appliedIndex, index)) {
       if (command === null) replay.skipNonCommandEntry(replay.appliedIndex + 1);

@@ -5,7 +5,7 @@
  */
 import type { FileOperation } from "../world/memory-file-system.ts";
 
-const CRASHABLE_RAFT_EVENTS = [
+const RAFT_EVENTS_USED_AS_CRASH_POINTS = [
   "becameCandidate",
   "becameLeader",
   "truncated",
@@ -36,7 +36,7 @@ const CRASHABLE_FILE_OPERATIONS: ReadonlySet<string> = new Set([
 
 export type CrashPoint =
   | "voted"
-  | (typeof CRASHABLE_RAFT_EVENTS)[number]
+  | (typeof RAFT_EVENTS_USED_AS_CRASH_POINTS)[number]
   | (typeof LOG_AND_STATE_OPERATIONS)[number]
   /** A file operation while the server takes a snapshot. */
   | `snapshot ${(typeof SNAPSHOT_FILE_OPERATIONS)[number]}`
@@ -47,7 +47,7 @@ export type CrashPoint =
 
 export const CRASH_POINTS: readonly [CrashPoint, ...CrashPoint[]] = [
   "voted",
-  ...CRASHABLE_RAFT_EVENTS,
+  ...RAFT_EVENTS_USED_AS_CRASH_POINTS,
   ...LOG_AND_STATE_OPERATIONS,
   ...SEGMENT_FILE_OPERATIONS.map((name): CrashPoint => `segment ${name}`),
   ...SNAPSHOT_FILE_OPERATIONS.flatMap((name): CrashPoint[] => [`snapshot ${name}`, `received ${name}`]),
@@ -55,7 +55,7 @@ export const CRASH_POINTS: readonly [CrashPoint, ...CrashPoint[]] = [
 
 /** Returns the crash point of a node's event, or null. */
 export function crashPointOfEvent(kind: string): CrashPoint | null {
-  return CRASHABLE_RAFT_EVENTS.find((name) => name === kind) ?? null;
+  return RAFT_EVENTS_USED_AS_CRASH_POINTS.find((name) => name === kind) ?? null;
 }
 
 /** Returns the crash point of an operation on a server's files, or null. */

@@ -1,9 +1,9 @@
 import type { Command } from "../../engine/kv/commands/command.ts";
-import { singleKey } from "../../engine/kv/key-range.ts";
+import { singleKeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import type { SimServer } from "../world/server.ts";
-import { areFilesValid, runSynchronously, valueFilePaths } from "./file-damage.ts";
+import { areFilesValid, runSynchronously, segmentFilePaths } from "./file-damage.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
@@ -76,7 +76,12 @@ function executeAtLeader(healed: HealedCluster, command: Command): boolean {
 function comparisonTxn(keys: readonly string[]): Command {
   const compare = keys.map(
     (key) =>
-      ({ range: singleKey(key), field: "value", relation: "equal", operand: expectedValueFor(key) }) as const,
+      ({
+        range: singleKeyRange(key),
+        field: "value",
+        relation: "equal",
+        operand: expectedValueFor(key),
+      }) as const,
   );
   const put = { kind: "put", key: "end", value: "compared", lease: NO_LEASE, wantsFormer: false } as const;
   const operation = { kind: "transaction", compare, success: [put], failure: [] } as const;
@@ -87,14 +92,14 @@ function comparisonTxn(keys: readonly string[]): Command {
 function corruptValue({ cluster }: HealedCluster, server: SimServer, value: string): void {
   const { disk, id } = server;
   server.isDamaged = true;
-  for (const path of valueFilePaths(disk, id)) {
-    const bytes = Buffer.from(runSynchronously(() => disk.directFileSystem.readFile(path)) ?? []);
+  for (const path of segmentFilePaths(disk, id)) {
+    const bytes = Buffer.from(runSynchronously(() => disk.faultFreeFileSystem.readFile(path)) ?? []);
     const at = bytes.indexOf(value);
     if (at === -1) continue;
     cluster.recordTraceEvent({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
     runSynchronously(async () => {
-      await disk.directFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 1));
-      await disk.directFileSystem.syncFile(path);
+      await disk.faultFreeFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 1));
+      await disk.faultFreeFileSystem.syncFile(path);
     });
   }
 }

@@ -20,7 +20,7 @@ export function partiallyIsolateLeader(healed: HealedCluster): void {
   const what = `server ${server.id}, the leader, ${isBlocked ? "accepts no connections" : "loses all messages with entries"}`;
   healed.beginPhase(`${what}: it must give way`);
   if (isBlocked) network.blockPort(server.id);
-  else network.dropEntriesFrom(server.id);
+  else network.dropNonEmptyAppendsSentBy(server.id);
   void node.execute({ kind: "put", key: "end", value: "give way", request: null, routed: null });
   const isReplaced = healed.runUntil(
     STEP_DOWN_TIMEOUT_US,

@@ -302,14 +302,19 @@ export type FaultKind = (typeof FAULT_KINDS)[number];
  * The events whose overlaps are counted: random faults, and the snapshot work that they may interrupt. Most hard bugs
  * need two such events at once.
  */
-const OVERLAP_TRACKED_KINDS: readonly FaultKind[] = [...RANDOM_FAULTS, "snapshotTaken", "snapshotInstalled"];
+const FAULT_KINDS_FOR_PAIRWISE_COVERAGE: readonly FaultKind[] = [
+  ...RANDOM_FAULTS,
+  "snapshotTaken",
+  "snapshotInstalled",
+];
 
-/** Two of OVERLAP_TRACKED_KINDS, as "kill + pause". */
+/** Two of FAULT_KINDS_FOR_PAIRWISE_COVERAGE, as "kill + pause". */
 export type FaultPair = `${FaultKind} + ${FaultKind}`;
 
-/** All pairs of `OVERLAP_TRACKED_KINDS`. */
-export const FAULT_PAIRS: readonly FaultPair[] = OVERLAP_TRACKED_KINDS.flatMap((first, i) =>
-  OVERLAP_TRACKED_KINDS.slice(i + 1).map((second): FaultPair => `${first} + ${second}`),
+/** All pairs of `FAULT_KINDS_FOR_PAIRWISE_COVERAGE`. */
+export const FAULT_PAIRS_TO_COVER: readonly FaultPair[] = FAULT_KINDS_FOR_PAIRWISE_COVERAGE.flatMap(
+  (first, i) =>
+    FAULT_KINDS_FOR_PAIRWISE_COVERAGE.slice(i + 1).map((second): FaultPair => `${first} + ${second}`),
 );
 
 /**
@@ -322,7 +327,7 @@ const FAULT_OVERLAP_WINDOW_US = 500_000;
 export class FaultCounter {
   readonly #timeline: Pick<Timeline, "nowUs">;
   readonly #counts = new Map<FaultKind, number>();
-  readonly #lastInjectedAtUs = new Map<FaultKind, number>();
+  readonly #lastInjectedAtUsByKind = new Map<FaultKind, number>();
   readonly #overlappingPairs = new Set<FaultPair>();
 
   constructor(timeline: Pick<Timeline, "nowUs">) {
@@ -331,13 +336,13 @@ export class FaultCounter {
 
   increment(kind: FaultKind): void {
     this.#counts.set(kind, this.countOf(kind) + 1);
-    const place = OVERLAP_TRACKED_KINDS.indexOf(kind);
+    const place = FAULT_KINDS_FOR_PAIRWISE_COVERAGE.indexOf(kind);
     if (place === -1) return;
     const { nowUs } = this.#timeline;
-    this.#lastInjectedAtUs.set(kind, nowUs);
-    for (const [other, lastUs] of this.#lastInjectedAtUs) {
+    this.#lastInjectedAtUsByKind.set(kind, nowUs);
+    for (const [other, lastUs] of this.#lastInjectedAtUsByKind) {
       if (other === kind || lastUs < nowUs - FAULT_OVERLAP_WINDOW_US) continue;
-      const isFirst = place < OVERLAP_TRACKED_KINDS.indexOf(other);
+      const isFirst = place < FAULT_KINDS_FOR_PAIRWISE_COVERAGE.indexOf(other);
       this.#overlappingPairs.add(isFirst ? `${kind} + ${other}` : `${other} + ${kind}`);
     }
   }

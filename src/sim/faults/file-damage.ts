@@ -1,7 +1,7 @@
 /** Damages a server's files. The server must notice at its next start (rules P4, P7, P9), or while it runs (rules G6, G7). */
 import { drainMicrotasks } from "bun:jsc";
 import { basename, dirname } from "node:path";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
@@ -10,7 +10,7 @@ import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import { isLogFile, isSegmentFile, serverPaths } from "../../engine/storage/server-files.ts";
-import { readServerContent } from "../../engine/storage/recovery/server-recovery.ts";
+import { loadServerFiles } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, encodeStateFile } from "../../engine/storage/state-file.ts";
 import { STATE_DIRECTORY, type SimDisk } from "../world/disk.ts";
 
@@ -115,7 +115,7 @@ const SEGMENT_LOSS_CHANCE = 0.2;
 /** Flips a bit in a file of a value segment, or removes the file. The server may be running. */
 export const damageSegment: DamageInjector = (parts) => {
   const { disk, serverId, random } = parts;
-  const [first, ...others] = valueFilePaths(disk, serverId);
+  const [first, ...others] = segmentFilePaths(disk, serverId);
   if (first === undefined) return null;
   const path = random.pick([first, ...others]);
   if (random.chance(SEGMENT_LOSS_CHANCE)) return removeFile(parts, path);
@@ -132,31 +132,31 @@ export const damageSegment: DamageInjector = (parts) => {
 export function areFilesValid(disk: SimDisk, id: MemberId): boolean {
   const files = serverPaths(STATE_DIRECTORY, id);
   return (
-    runSynchronously(() => readServerContent(disk.directFileSystem, files, id).catch(() => null)) !== null
+    runSynchronously(() => loadServerFiles(disk.faultFreeFileSystem, files, id).catch(() => null)) !== null
   );
 }
 
-export function valueFilePaths(disk: SimDisk, id: MemberId): readonly string[] {
+export function segmentFilePaths(disk: SimDisk, id: MemberId): readonly string[] {
   const { directory } = serverPaths(STATE_DIRECTORY, id);
-  const names = runSynchronously(() => disk.directFileSystem.listDirectory(directory)) ?? [];
+  const names = runSynchronously(() => disk.faultFreeFileSystem.listDirectory(directory)) ?? [];
   return names.filter(isSegmentFile).map((name) => `${directory}/${name}`);
 }
 
 /** Returns the size of the files of all value segments. */
 export function totalValueFileBytes(disk: SimDisk, id: MemberId): number {
-  const { directFileSystem } = disk;
+  const { faultFreeFileSystem } = disk;
   const opened = runSynchronously(() =>
-    Promise.all(valueFilePaths(disk, id).map((path) => directFileSystem.openRead(path))),
+    Promise.all(segmentFilePaths(disk, id).map((path) => faultFreeFileSystem.openRead(path))),
   );
   return opened.reduce((sum, file) => sum + (file?.size ?? 0), 0);
 }
 
 function removeFile(parts: DamageTarget, path: string | null): string | null {
   if (path === null) return null;
-  const { directFileSystem } = parts.disk;
+  const { faultFreeFileSystem } = parts.disk;
   runSynchronously(async () => {
-    await directFileSystem.removeFile(path);
-    await directFileSystem.syncDirectory(dirname(path));
+    await faultFreeFileSystem.removeFile(path);
+    await faultFreeFileSystem.syncDirectory(dirname(path));
   });
   return `loses ${path}`;
 }
@@ -169,14 +169,15 @@ export const restoreOldStateFile: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
   const files = serverPaths(STATE_DIRECTORY, serverId);
   const content = runSynchronously(() =>
-    readServerContent(disk.directFileSystem, files, serverId).catch(() => null),
+    loadServerFiles(disk.faultFreeFileSystem, files, serverId).catch(() => null),
   );
-  if (content === null || content.state.log.length < 2) return null;
-  const { state, log } = content;
+  if (content === null || content.stateFileContent.log.length < 2) return null;
+  const { stateFileContent, log } = content;
   const last = log.logFiles.at(-1);
-  if (last?.terms.lastTerm !== state.hardState.currentTerm || last.entryOffsets.length === 0) return null;
+  if (last?.terms.lastTerm !== stateFileContent.hardState.currentTerm || last.entryOffsets.length === 0)
+    return null;
   return changeFile(parts, files.stateFile, () => {
-    const changed = encodeStateFile({ ...state, log: state.log.slice(0, -1) });
+    const changed = encodeStateFile({ ...stateFileContent, log: stateFileContent.log.slice(0, -1) });
     return { description: "is an older copy", newContent: changed };
   });
 };
@@ -193,7 +194,7 @@ export const loseDisk: DamageInjector = ({ disk }) => {
  */
 function lastLogFileName({ disk, serverId }: DamageTarget): string | null {
   const state = runSynchronously(() =>
-    disk.directFileSystem.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`),
+    disk.faultFreeFileSystem.readFile(`${STATE_DIRECTORY}/server_${serverId}.json`),
   );
   try {
     return decodeStateFile("", state ?? new Uint8Array()).log.at(-1) ?? null;
@@ -217,7 +218,7 @@ function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): st
   const { disk, serverId, random } = parts;
   const last = lastLogFileName(parts) ?? "";
   const directory = `${STATE_DIRECTORY}/server_${serverId}`;
-  const names = runSynchronously(() => disk.directFileSystem.listDirectory(directory)) ?? [];
+  const names = runSynchronously(() => disk.faultFreeFileSystem.listDirectory(directory)) ?? [];
   const allowed = names.filter(isAllowed);
   const snapshots = allowed.filter((name) => /^snapshot-[0-9-]+\.jsonl$/.test(name));
   const values = allowed.filter(isSegmentFile);
@@ -225,7 +226,7 @@ function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): st
   const checkpoint = values.length > 0 && random.chance(0.5) ? values : snapshots;
   const [first, ...others] = checkpoint.length > 0 && random.chance(0.5) ? checkpoint : segments;
   if (first !== undefined && random.chance(0.6)) return `${directory}/${random.pick([first, ...others])}`;
-  const hasState = runSynchronously(() => disk.directFileSystem.readFile(`${directory}.json`)) !== null;
+  const hasState = runSynchronously(() => disk.faultFreeFileSystem.readFile(`${directory}.json`)) !== null;
   return hasState ? `${directory}.json` : null;
 }
 
@@ -234,8 +235,8 @@ function changeFile(
   path: string | null,
   change: (bytes: Uint8Array) => FileChange | null,
 ): string | null {
-  const { directFileSystem } = disk;
-  const whole = path === null ? null : runSynchronously(() => directFileSystem.readFile(path));
+  const { faultFreeFileSystem } = disk;
+  const whole = path === null ? null : runSynchronously(() => faultFreeFileSystem.readFile(path));
   if (path === null || whole === null) return null;
   // Leave out the padding of a log file. Damage there is harmless, so a server is not required to detect it.
   const bytes = isLogFile(basename(path)) ? stripLogPadding(whole) : whole;
@@ -245,11 +246,11 @@ function changeFile(
   disk.withUnlimitedCapacity(() =>
     runSynchronously(async () => {
       const isCut = newContent.length < bytes.length;
-      await directFileSystem.writeFile(
+      await faultFreeFileSystem.writeFile(
         path,
         isCut ? newContent : Buffer.concat([newContent, whole.subarray(bytes.length)]),
       );
-      await directFileSystem.syncFile(path);
+      await faultFreeFileSystem.syncFile(path);
     }),
   );
   return `${path} ${description}`;
@@ -259,7 +260,7 @@ function changeFile(
 function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange | null {
   const changed = bytes.slice();
   changed[at] = (bytes[at] ?? 0) ^ (1 << bit);
-  if (flipLooksLikeTornWrite(Buffer.from(bytes), at)) return null;
+  if (wouldBitFlipLookLikeTornWrite(Buffer.from(bytes), at)) return null;
   return { description: `has a flipped bit at byte ${at}`, newContent: changed };
 }
 
@@ -268,7 +269,7 @@ function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange 
  * (storage/log/log-file.ts). That happens when two flips together damage both the record's content and its terminator.
  * Such losses are tested by `loseLogTail` instead.
  */
-function flipLooksLikeTornWrite(bytes: Buffer, at: number): boolean {
+function wouldBitFlipLookLikeTornWrite(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;
   const start = Math.max(bytes.lastIndexOf(RECORD_TERMINATOR, -2), bytes.indexOf(NEWLINE)) + 1;
   const hasContent = decodeLogRecord(bytes, start, last) !== null;
@@ -285,7 +286,7 @@ export function runSynchronously<T>(operation: () => Promise<T>): T {
   const results: { readonly value: T }[] = [];
   void operation().then((value) => results.push({ value }));
   drainMicrotasks();
-  return defined(results[0], "an operation on a disk without delays is done at once").value;
+  return requireDefined(results[0], "an operation on a disk without delays is done at once").value;
 }
 
 /**

@@ -64,7 +64,7 @@ export function fillQuota(healed: HealedCluster): void {
   const range = prefixKeyRange("quota ");
   commit({ kind: "operation", operation: { kind: "delete", range, wantsFormer: false } });
   commit({ kind: "compact", revision: model.revision });
-  healed.clearAlarms();
+  healed.clearNoSpaceAlarms();
   const answer = put(puts + 1);
   check(
     "Alarms",

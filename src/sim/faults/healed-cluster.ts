@@ -18,15 +18,15 @@ import type { RandomFaults } from "./random-faults.ts";
 /** The time within which a healthy cluster must converge: twenty election timeouts. */
 export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
 /** The longest wait for a repair that need not succeed. Longer waits could use up all events that a run may have. */
-const OPTIONAL_REPAIR_TIMEOUT_US = 120_000_000;
+const BEST_EFFORT_REPAIR_TIMEOUT_US = 120_000_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
 const DISK_OPS_PER_LOG_FILE = 9;
 /** The number of disk operations needed to sync, send, receive and load one segment. */
-const DISK_OPS_PER_VALUE_SEGMENT = 24;
+const DISK_OPS_TO_TRANSFER_SEGMENT = 24;
 /** The mean size of an entry in the log. */
 const MEAN_ENTRY_BYTES = 300;
 
-export interface HealedClusterParts {
+export interface HealedClusterDependencies {
   readonly cluster: SimCluster;
   readonly clients: readonly SimClient[];
   readonly directClients: readonly DirectClient[];
@@ -44,9 +44,9 @@ export interface ServerWithNode {
 
 /** Drives the cluster after the random faults end. It must converge soon, and again after each targeted fault. */
 export class HealedCluster {
-  readonly #parts: HealedClusterParts;
+  readonly #parts: HealedClusterDependencies;
 
-  constructor(parts: HealedClusterParts) {
+  constructor(parts: HealedClusterDependencies) {
     this.#parts = parts;
   }
 
@@ -69,16 +69,16 @@ export class HealedCluster {
   }
 
   /** Repairs what the faults broke. Throws a Violation if the servers do not agree soon. */
-  heal(): void {
+  convergeAndRepairMembers(): void {
     this.runUntilConverged("after healing");
-    this.clearAlarms();
+    this.clearNoSpaceAlarms();
     this.awaitLeaseExpiry();
     this.repairDamagedMembers();
     this.#removeMembersWithoutFiles();
   }
 
   /** Clears all NOSPACE alarms. A simulated administrator may have stopped before clearing the one that it raised. */
-  clearAlarms(): void {
+  clearNoSpaceAlarms(): void {
     for (const member of this.cluster.checks.stateMachineChecker.model.noSpaceAlarmMembers) {
       const change = { kind: "alarm", alarm: { member, type: NOSPACE_ALARM }, isActive: false } as const;
       this.runUntilSettled(
@@ -121,7 +121,7 @@ export class HealedCluster {
       // Allow time for one full snapshot transfer per running member, because a rebuild may try each member's snapshot.
       const allowedUs = CONVERGENCE_TIMEOUT_US + this.runningMembers.length * this.maxCatchUpUs;
       this.runUntil(
-        mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, OPTIONAL_REPAIR_TIMEOUT_US),
+        mustSucceed ? allowedUs + this.maxLogFetchUs : Math.min(allowedUs, BEST_EFFORT_REPAIR_TIMEOUT_US),
         () => !server.fileRecovery.isRunning,
       );
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
@@ -200,7 +200,8 @@ export class HealedCluster {
   /** The leader's configuration, or the committed configuration if there is no leader. */
   get configuration(): Configuration {
     return (
-      this.leader?.node.status().configuration ?? this.cluster.checks.configurations.committedConfiguration
+      this.leader?.node.status().configuration ??
+      this.cluster.checks.configurationTracker.committedConfiguration
     );
   }
 
@@ -251,11 +252,11 @@ export class HealedCluster {
     if (areComplete()) return;
     const allowedUs = CONVERGENCE_TIMEOUT_US + this.maxCatchUpUs;
     const servers = this.runningMembers.map(({ server }) => server);
-    for (const watcher of watchers) watcher.catchUpServers = servers;
+    for (const watcher of watchers) watcher.serversToCatchUpFrom = servers;
     check("Watches", this.runUntil(allowedUs, areComplete), () => {
       return `a watch misses changes ${(allowedUs / 1e6).toFixed(1)} s after all servers have agreed`;
     });
-    for (const watcher of watchers) watcher.catchUpServers = null;
+    for (const watcher of watchers) watcher.serversToCatchUpFrom = null;
     this.#awaitConvergence(what);
   }
 
@@ -295,7 +296,7 @@ export class HealedCluster {
     );
     return (
       messages * (network.latencyMaxUs + disk.latencyMaxUs) +
-      (segments * DISK_OPS_PER_LOG_FILE + valueSegments * DISK_OPS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
+      (segments * DISK_OPS_PER_LOG_FILE + valueSegments * DISK_OPS_TO_TRANSFER_SEGMENT) * disk.latencyMaxUs
     );
   }
 
@@ -322,7 +323,7 @@ export class HealedCluster {
    */
   get hasConverged(): boolean {
     const { clients, directClients, randomFaults, cluster } = this.#parts;
-    if (randomFaults.isOperatorBusy || cluster.network.hasLateMessages) return false;
+    if (randomFaults.isOperatorBusy || cluster.network.hasMessagesDelayedByPartition) return false;
     if (!clients.every((client) => client.isIdle) || !directClients.every((client) => client.isIdle))
       return false;
     const { leader } = this;

@@ -14,14 +14,14 @@ import { MIN_VERSION_FOR_SEGMENTS } from "../../engine/kv/cluster-version.ts";
 import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
-import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
+import { MAX_QUEUED_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
 import { MAX_FOLLOWER_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
 import { isLogFile, isSegmentFile, serverPaths } from "../../engine/storage/server-files.ts";
-import { readServerContent } from "../../engine/storage/recovery/server-recovery.ts";
+import { loadServerFiles } from "../../engine/storage/recovery/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
 import { SIM_QUEUE_LIMITS } from "../world/node-options.ts";
-import { valueFilePaths } from "./file-damage.ts";
+import { segmentFilePaths } from "./file-damage.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 import { checkSpaceReclaimed } from "./reclaimed-space.ts";
 import { commitAtLeader } from "./targeted/limits.ts";
@@ -32,7 +32,7 @@ const SETTLE_TIME_US = 1_200_000;
  * The most rounds of snapshots that the log may need to shrink. One may not be enough, because the leader cannot
  * compact its log while it sends a snapshot to a dead follower. It abandons that transfer within this many rounds.
  */
-const MAX_SNAPSHOTS_TO_COMPACT_LOG = 6;
+const MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS = 6;
 /** How many times a leak check may fail before that counts as a violation. */
 const MAX_LEAK_CHECK_ATTEMPTS = 4;
 
@@ -94,7 +94,7 @@ function checkLogLengths(healed: HealedCluster): void {
       return isTooLong ? [`server ${id} has entries ${firstLogIndex} to ${lastLogIndex}`] : [];
     });
   let areShort = false;
-  for (let round = 0; round < MAX_SNAPSHOTS_TO_COMPACT_LOG && !areShort; round += 1) {
+  for (let round = 0; round < MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS && !areShort; round += 1) {
     // Write an entry first, because otherwise there is nothing new to snapshot.
     const value = `end-${round}`;
     void leader.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
@@ -109,7 +109,7 @@ function checkLogLengths(healed: HealedCluster): void {
     areShort = healed.runUntil(SETTLE_TIME_US, () => tooLong().length === 0);
   }
   check("Bounded log", areShort, () => {
-    return `after ${MAX_SNAPSHOTS_TO_COMPACT_LOG} snapshots, at most ${maxEntries} entries may be left: ${tooLong().join(", ")}`;
+    return `after ${MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS} snapshots, at most ${maxEntries} entries may be left: ${tooLong().join(", ")}`;
   });
 }
 
@@ -124,11 +124,11 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
     healed.runningMembers.flatMap(({ server: { id, disk, state } }) => {
       if (state.kind !== "running") return [];
       const content = healed.runUntilSettled(
-        readServerContent(disk.directFileSystem, serverPaths(STATE_DIRECTORY, id), id),
+        loadServerFiles(disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, id), id),
       );
       const segments = state.machine.store.segments.all();
       // A segment's keys file and values file stay open for appending until a checkpoint covers the whole segment.
-      const hasCheckpoint = content?.state.segments !== undefined;
+      const hasCheckpoint = content?.stateFileContent.segments !== undefined;
       const appended = hasCheckpoint ? segments.filter(({ isSealed }) => !isSealed) : segments;
       // Two files are always open: the log, and the file that records where the log ends.
       const maxOpenFiles = 2 + segments.length + 2 * appended.length + 2 * transfers;
@@ -138,7 +138,7 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
         state.storage.snapshotInfo?.totalBytes ?? 0,
       );
       const mayHoldLog = transfers > 0 && state.node.status().role === "leader" && heldBytes <= budgetBytes;
-      const valueFiles = valueFilePaths(disk, id).length;
+      const valueFiles = segmentFilePaths(disk, id).length;
       return [
         ...(disk.openFileCount > maxOpenFiles ? [`${disk.openFileCount} open files of server ${id}`] : []),
         ...(valueFiles > 2 * segments.length
@@ -171,7 +171,7 @@ function checkHistoryLimits(healed: HealedCluster): void {
       const { history, revision } = state.machine.store;
       const isFull = history.length > revisions || history.retainedBytes > bytes;
       // The latest revision is never compacted, even if its changes alone exceed the limits.
-      const isTooLong = isFull && history.revisionAtOffset(0) !== revision;
+      const isTooLong = isFull && history.revisionOfNthOldestChange(0) !== revision;
       return isTooLong
         ? [`server ${id} has ${history.length} changes of ${history.retainedBytes} bytes`]
         : [];
@@ -259,7 +259,7 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
   const { maxPendingBytes } = SIM_QUEUE_LIMITS;
   const small = createPut(`small ${attempt}`);
   // The large value fills a snapshot section, so that later snapshots test data that spans several sections.
-  const large = putOfSize(maxPendingBytes - encodeCommand(small).length, attempt);
+  const large = createPutOfEncodedSize(maxPendingBytes - encodeCommand(small).length, attempt);
   const puts = [small, large, createPut(`too much ${attempt}`)].map((put) => leader.node.execute(put));
   const outcomes = (healed.runUntilSettled(Promise.all(puts)) ?? []).map(({ kind }) => kind);
   return outcomes.join() === "done,done,overloaded"
@@ -271,7 +271,7 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
 
 function findSnapshotChunkQueueProblems(healed: HealedCluster): readonly string[] {
   return healed.runningMembers.flatMap(({ server, node }) => {
-    const chunks = Array.from({ length: MAX_WAITING_CHUNKS }, () => node.handleRequest(STALE_TERM_CHUNK));
+    const chunks = Array.from({ length: MAX_QUEUED_CHUNKS }, () => node.handleRequest(STALE_TERM_CHUNK));
     const outcomes = healed.runUntilSettled(Promise.allSettled(chunks)) ?? [];
     const refused = outcomes.filter(({ status }) => status === "rejected").length;
     return refused === 0 ? [] : [`server ${server.id} refuses ${refused} of ${chunks.length} snapshots`];
@@ -283,7 +283,7 @@ function createPut(value: string): PutCommand {
 }
 
 /** Returns a put that takes `byteLength` bytes in the log. Its value repeats `digit`. */
-function putOfSize(byteLength: number, digit: number): PutCommand {
+function createPutOfEncodedSize(byteLength: number, digit: number): PutCommand {
   const value = `${digit}`.repeat(byteLength);
   return createPut(value.slice(encodeCommand(createPut(value)).length - byteLength));
 }

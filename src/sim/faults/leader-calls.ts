@@ -6,15 +6,15 @@ import type { SimServer } from "../world/server.ts";
 const CALL_TIMEOUT_US = 1_000_000;
 
 /** A call that has reached a server, with the server's state at that time. A later crash leaves the call unanswered. */
-interface PendingCall {
+interface ReceiverOfPendingCall {
   readonly server: SimServer;
   readonly serverStateAtCall: SimServer["state"];
 }
 
 /** Sends an operator's calls to a server that believes it is the leader. The network may delay or lose them. */
-export class OperatorLeaderClient {
+export class SimOperatorClient {
   readonly #cluster: SimCluster;
-  readonly #pendingCalls = new Set<PendingCall>();
+  readonly #pendingCalls = new Set<ReceiverOfPendingCall>();
   #isStopped = false;
 
   constructor(cluster: SimCluster) {

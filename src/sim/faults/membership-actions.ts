@@ -8,18 +8,18 @@
  */
 import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import {
-  memberOf,
-  type ChangeRefusal,
+  findMemberById,
+  type MembershipChangeRefusal,
   type Configuration,
   type ConfigurationChange,
 } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { spareServerAddress } from "../world/network.ts";
+import { addressOfAddedServer } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import type { FaultKind } from "./fault-kinds.ts";
 import type { DamagedServers } from "./file-damage.ts";
-import type { OperatorLeaderClient } from "./leader-calls.ts";
+import type { SimOperatorClient } from "./leader-calls.ts";
 
 const MAX_CHANGE_RETRY_DELAY_US = 200_000;
 const MAX_CHANGE_ATTEMPTS = 15;
@@ -29,12 +29,12 @@ const MAX_OPERATOR_PAUSE_US = 300_000;
  * The longest delay between requesting a membership change and disrupting the leader. It is short, so that the change
  * is in the leader's log but may not be committed yet.
  */
-const MAX_LEADER_FAILURE_DELAY_US = 20_000;
+const MAX_US_FROM_CHANGE_TO_LEADER_FAULT = 20_000;
 /** A disrupted leader stays unavailable long enough for the other servers to hold an election. */
 const MIN_LEADER_OUTAGE_US = 300_000;
 const MAX_LEADER_OUTAGE_US = 1_500_000;
 /** The refusals of a membership change that are temporary, so that the operator retries. */
-const RETRYABLE_REFUSALS: ReadonlySet<ChangeRefusal> = new Set([
+const RETRYABLE_REFUSALS: ReadonlySet<MembershipChangeRefusal> = new Set([
   "notReady",
   "inProgress",
   "transferring",
@@ -43,7 +43,7 @@ const RETRYABLE_REFUSALS: ReadonlySet<ChangeRefusal> = new Set([
 /** The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses. */
 type MembershipChange = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
 /** For each kind of change, the refusal which means that the change has already been made. */
-const ALREADY_DONE_REFUSALS: Readonly<Record<MembershipChange["kind"], ChangeRefusal>> = {
+const ALREADY_DONE_REFUSALS: Readonly<Record<MembershipChange["kind"], MembershipChangeRefusal>> = {
   add: "member",
   promote: "voter",
   remove: "unknownMember",
@@ -54,10 +54,10 @@ const FAULT_KIND_BY_CHANGE: Readonly<Record<MembershipChange["kind"], FaultKind>
   remove: "memberRemoved",
 };
 
-export interface MembershipParts {
+export interface MembershipActionsDependencies {
   readonly cluster: SimCluster;
   readonly damagedServers: DamagedServers;
-  readonly leaderClient: OperatorLeaderClient;
+  readonly leaderClient: SimOperatorClient;
   /** Replaces the disk of a server by an empty one, unless too few intact copies of the data would be left. */
   readonly loseDisk: (server: SimServer) => void;
 }
@@ -65,16 +65,16 @@ export interface MembershipParts {
 export class MembershipActions {
   readonly #cluster: SimCluster;
   readonly #damagedServers: DamagedServers;
-  readonly #leaderClient: OperatorLeaderClient;
-  readonly #loseDisk: MembershipParts["loseDisk"];
+  readonly #leaderClient: SimOperatorClient;
+  readonly #loseDisk: MembershipActionsDependencies["loseDisk"];
   /** For each removed server, whether it has kept its old files or was given new ones. */
-  readonly #fileStateByRemovedServer = new Map<MemberId, "oldFiles" | "newFiles">();
+  readonly #oldOrNewFilesByRemovedServer = new Map<MemberId, "oldFiles" | "newFiles">();
   readonly #serversWithReplacedFiles = new Set<MemberId>();
   /** The term of the leader that made the latest change. */
-  #lastChangeTerm = Infinity;
+  #termOfLastMembershipChange = Infinity;
   #isStopped = false;
 
-  constructor({ cluster, damagedServers, leaderClient, loseDisk }: MembershipParts) {
+  constructor({ cluster, damagedServers, leaderClient, loseDisk }: MembershipActionsDependencies) {
     this.#cluster = cluster;
     this.#loseDisk = loseDisk;
     this.#damagedServers = damagedServers;
@@ -106,9 +106,9 @@ export class MembershipActions {
     const leader = this.#leaderClient.findLeader();
     if (leader === null) return;
     const { configuration } = leader.node.status();
-    const [outsider] = random.shuffle(servers.filter(({ id }) => memberOf(configuration, id) === null));
+    const [outsider] = random.shuffle(servers.filter(({ id }) => findMemberById(configuration, id) === null));
     const [nonVoter] = random.shuffle(configuration.filter(({ voter }) => !voter));
-    const members = servers.filter(({ id }) => memberOf(configuration, id) !== null);
+    const members = servers.filter(({ id }) => findMemberById(configuration, id) !== null);
     const member = random.chance(0.3) ? leader.server : (random.shuffle(members)[0] ?? leader.server);
     const actions = [
       ...(outsider === undefined ? [] : [() => this.#addMember(outsider)]),
@@ -118,7 +118,7 @@ export class MembershipActions {
       () => this.#removeMember(member),
       () => this.#removeAndAddBack(member),
       () => this.#removeAndAddBack(member),
-      () => this.#changeAcrossElection(member, outsider),
+      () => this.#changeMembershipAcrossElection(member, outsider),
       // A lost disk makes the server get new files, after which `onFilesReplaced` usually removes it from the cluster.
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),
@@ -157,32 +157,33 @@ export class MembershipActions {
     const { random, checks } = this.#cluster;
     const { id, state } = server;
     const needsNewFiles = state.kind === "empty" || state.kind === "refused" || random.chance(0.5);
-    if (needsNewFiles && !(await this.#createFiles(server))) return;
+    if (needsNewFiles && !(await this.#tryRecreateFilesOfRemovedServer(server))) return;
     // Sometimes the new member does not run.
     if (!random.chance(0.1)) server.start();
-    const isFirstMember = memberOf(checks.configurations.committedAt(0), id) !== null;
-    const address = isFirstMember ? "" : spareServerAddress(id);
+    const isFirstMember =
+      findMemberById(checks.configurationTracker.committedConfigurationAt(0), id) !== null;
+    const address = isFirstMember ? "" : addressOfAddedServer(id);
     const isAdded = await this.#changeWithRetries({ kind: "add", id, address });
     if (isAdded && random.chance(0.8)) await this.#changeWithRetries({ kind: "promote", id });
   }
 
   /** Creates new files for a removed server, as `raftkv --join` does. Returns false if that is impossible now. */
-  async #createFiles(server: SimServer): Promise<boolean> {
+  async #tryRecreateFilesOfRemovedServer(server: SimServer): Promise<boolean> {
     const { id } = server;
-    if (this.#cluster.checks.configurations.mayBecomeMember(id)) return false;
+    if (this.#cluster.checks.configurationTracker.mayBecomeMember(id)) return false;
     server.removeFiles();
     if (!(await server.join())) return false;
     this.#damagedServers.delete(id);
-    if (this.#fileStateByRemovedServer.has(id)) this.#fileStateByRemovedServer.set(id, "newFiles");
+    if (this.#oldOrNewFilesByRemovedServer.has(id)) this.#oldOrNewFilesByRemovedServer.set(id, "newFiles");
     return true;
   }
 
   /** Requests a membership change, disrupts the leader right afterwards, and requests another change from the next leader. */
-  async #changeAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
+  async #changeMembershipAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
     const first: MembershipChange = { kind: "remove", id: member.id };
     void this.#leaderClient.callLeader((server) => {
-      this.#scheduleUnlessStopped(random.intSkewedToMin(0, MAX_LEADER_FAILURE_DELAY_US), () =>
+      this.#scheduleUnlessStopped(random.intSkewedToMin(0, MAX_US_FROM_CHANGE_TO_LEADER_FAULT), () =>
         this.#disruptLeader(server),
       );
       return this.#requestChangeAt(server, first);
@@ -253,18 +254,18 @@ export class MembershipActions {
   #recordCompletedChange({ kind, id }: MembershipChange, leader: SimServer, term: number): void {
     const { faultCounter, servers } = this.#cluster;
     faultCounter.increment(FAULT_KIND_BY_CHANGE[kind]);
-    if (term > this.#lastChangeTerm) faultCounter.increment("changeNextLeader");
-    this.#lastChangeTerm = term;
+    if (term > this.#termOfLastMembershipChange) faultCounter.increment("changeNextLeader");
+    this.#termOfLastMembershipChange = term;
     if (kind === "remove") {
       if (id === leader.id) faultCounter.increment("leaderRemoved");
       if (servers[id]?.node === null) faultCounter.increment("removedWhileDown");
       if (this.#serversWithReplacedFiles.delete(id)) faultCounter.increment("replacedRemoved");
-      this.#fileStateByRemovedServer.set(id, "oldFiles");
-    } else if (kind === "add" && this.#fileStateByRemovedServer.has(id)) {
+      this.#oldOrNewFilesByRemovedServer.set(id, "oldFiles");
+    } else if (kind === "add" && this.#oldOrNewFilesByRemovedServer.has(id)) {
       faultCounter.increment(
-        this.#fileStateByRemovedServer.get(id) === "newFiles" ? "readdedNewFiles" : "readdedOldFiles",
+        this.#oldOrNewFilesByRemovedServer.get(id) === "newFiles" ? "readdedNewFiles" : "readdedOldFiles",
       );
-      this.#fileStateByRemovedServer.delete(id);
+      this.#oldOrNewFilesByRemovedServer.delete(id);
     }
   }
 

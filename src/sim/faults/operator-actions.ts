@@ -7,18 +7,18 @@ import { check } from "../checks/violation.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import type { SimServer } from "../world/server.ts";
 import type { DamagedServers } from "./file-damage.ts";
-import { OperatorLeaderClient } from "./leader-calls.ts";
+import { SimOperatorClient } from "./leader-calls.ts";
 import { MembershipActions } from "./membership-actions.ts";
 
 export class OperatorActions {
   readonly #cluster: SimCluster;
-  readonly #leaderClient: OperatorLeaderClient;
+  readonly #leaderClient: SimOperatorClient;
   readonly #membershipActions: MembershipActions;
 
   /** `loseDisk` replaces the disk of a server by an empty one, if the cluster can do without its data. */
   constructor(cluster: SimCluster, damaged: DamagedServers, loseDisk: (server: SimServer) => void) {
     this.#cluster = cluster;
-    this.#leaderClient = new OperatorLeaderClient(cluster);
+    this.#leaderClient = new SimOperatorClient(cluster);
     this.#membershipActions = new MembershipActions({
       cluster,
       damagedServers: damaged,
@@ -65,7 +65,8 @@ export class OperatorActions {
   requestSnapshot({ id, node, isPaused }: SimServer): boolean {
     const { checks, fail } = this.#cluster;
     if (node === null || isPaused) return false;
-    const acknowledged = node.status().role === "leader" ? checks.clientResponseChecker.acknowledgedIndex : 0;
+    const acknowledged =
+      node.status().role === "leader" ? checks.clientResponseChecker.highestIndexAckedToClients : 0;
     const before = Math.max(node.appliedIndex, acknowledged);
     node.maintenance
       .takeSnapshot()

@@ -24,7 +24,7 @@ const MAX_FAULT_DURATION_US = 3_000_000;
 /** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
 const FAULT_START_SPREAD_US = 200_000;
 /** The longest delay between a server's reaching a crash point and its crash. */
-const MAX_CRASH_DELAY_US = 50_000;
+const MAX_DELAY_AFTER_CRASH_POINT_US = 50_000;
 /** A full disk has at most this much free space left. */
 const FULL_DISK_MAX_FREE_BYTES = 2000;
 /** The probability that a "diskFull" fault hits all servers at once, as if they shared one disk. */
@@ -92,10 +92,12 @@ export class RandomFaults {
       this.#fillDisk(server, 0);
       return;
     }
-    timeline.schedule(random.intSkewedToMin(0, MAX_CRASH_DELAY_US), () => this.#crash(server));
+    timeline.schedule(random.intSkewedToMin(0, MAX_DELAY_AFTER_CRASH_POINT_US), () => this.#crash(server));
     // Sometimes crash the server again soon after its restart, perhaps before it has done anything.
     if (random.chance(0.5))
-      timeline.schedule(random.int(MAX_CRASH_DELAY_US, 10 * MAX_CRASH_DELAY_US), () => this.#crash(server));
+      timeline.schedule(random.int(MAX_DELAY_AFTER_CRASH_POINT_US, 10 * MAX_DELAY_AFTER_CRASH_POINT_US), () =>
+        this.#crash(server),
+      );
   }
 
   #crash(server: SimServer): void {
@@ -142,7 +144,7 @@ export class RandomFaults {
       case "oneWayPartition":
         return servers.length > 1 && this.#partitionOneWay(server);
       case "partialPartition":
-        return servers.length > 1 && this.#partitionPair();
+        return servers.length > 1 && this.#cutLinkBetweenTwoServers();
       case "stop":
         if (server.node === null || server.isPaused) return false;
         server.stop();
@@ -175,7 +177,7 @@ export class RandomFaults {
       case "truncation":
         return this.#damageFiles(server, truncateFile);
       case "logEndLost": {
-        const isLost = this.#isLogOnMajorityWithout(server) && this.#damageFiles(server, loseLogTail);
+        const isLost = this.#canSafelyLoseLogEntries(server) && this.#damageFiles(server, loseLogTail);
         if (isLost) checks.expectedDiskOf(server.id).onLogTailLost();
         return isLost;
       }
@@ -203,7 +205,7 @@ export class RandomFaults {
     const size = random.int(1, servers.length - 1);
     const [left, right] = [shuffled.slice(0, size), shuffled.slice(size)];
     for (const server of left) network.cutBothWays(server, right);
-    return this.#traceAndHealLinksLater(
+    return this.#tracePartitionAndHealLater(
       `servers [${left.map(({ id }) => id).join(" ")}] are cut off from the others`,
     );
   }
@@ -215,21 +217,21 @@ export class RandomFaults {
       if (receivesNothing) network.cut(other.id, server.id);
       else network.cut(server.id, other.id);
     }
-    return this.#traceAndHealLinksLater(
+    return this.#tracePartitionAndHealLater(
       `server ${server.id} ${receivesNothing ? "receives nothing" : "reaches no other server"}`,
     );
   }
 
   /** Separates two servers from each other only. */
-  #partitionPair(): boolean {
+  #cutLinkBetweenTwoServers(): boolean {
     const { random, servers, network } = this.#cluster;
     const [a, b] = random.shuffle(servers);
     if (a === undefined || b === undefined) return false;
     network.cutBothWays(a, [b]);
-    return this.#traceAndHealLinksLater(`server ${a.id} is cut off from server ${b.id}`);
+    return this.#tracePartitionAndHealLater(`server ${a.id} is cut off from server ${b.id}`);
   }
 
-  #traceAndHealLinksLater(what: string): true {
+  #tracePartitionAndHealLater(what: string): true {
     const { recordTraceEvent, network } = this.#cluster;
     recordTraceEvent({ subject: "network", what });
     this.#afterRandomDelay(() => {
@@ -243,7 +245,7 @@ export class RandomFaults {
     const { recordTraceEvent } = this.#cluster;
     if (server.disk.hasCapacityLimit) return;
     const subject = `server ${server.id}`;
-    server.disk.fill(freeBytes);
+    server.disk.limitFreeSpaceTo(freeBytes);
     recordTraceEvent({ subject, what: "has a full disk", detail: { freeBytes } });
     this.#afterRandomDelay(() => {
       server.disk.removeCapacityLimit();
@@ -255,11 +257,11 @@ export class RandomFaults {
    * Returns whether a majority of the voters, not counting this server, has this server's whole log on intact disks.
    * Only then is it safe for the server to lose entries and still vote.
    */
-  #isLogOnMajorityWithout({ id }: SimServer): boolean {
+  #canSafelyLoseLogEntries({ id }: SimServer): boolean {
     const { checks } = this.#cluster;
-    if (checks.configurations.isConfigurationInLog(id)) return false;
+    if (checks.configurationTracker.isLatestConfigurationStillInLog(id)) return false;
     const { lastIndex, lastTerm } = checks.expectedDiskOf(id);
-    return checks.configurations.possibleConfigurations.every((configuration) => {
+    return checks.configurationTracker.activeOrCommittableConfigurations.every((configuration) => {
       const voters = votersOf(configuration);
       const others = voters.filter((voter) => voter !== id && !this.#damagedServers.has(voter));
       const holders = others.filter((other) =>
@@ -277,7 +279,7 @@ export class RandomFaults {
     const { random, recordTraceEvent, checks } = this.#cluster;
     const { id } = server;
     if (server.state.kind === "empty") return false;
-    const isAllowed = checks.configurations.possibleConfigurations.every((each) =>
+    const isAllowed = checks.configurationTracker.activeOrCommittableConfigurations.every((each) =>
       this.#damagedServers.hasIntactMajority(each, id),
     );
     if (!isAllowed) return false;

@@ -42,7 +42,7 @@ export function checkSpaceReclaimed(healed: HealedCluster): void {
   // A live key also retains the block that stores its revision's time and author, so count those blocks.
   const { state } = leader.server;
   const stampBytes = (start: number): number =>
-    state.kind === "running" ? (state.machine.store.stamps.blockRecordFor(start)?.valueLength ?? 0) : 0;
+    state.kind === "running" ? (state.machine.store.stamps.storedStampBlockFor(start)?.valueLength ?? 0) : 0;
   const blocks = new Set(live.map(({ modRevision }) => blockStartOf(modRevision)));
   const liveBytes =
     live.reduce((sum, { key, value }) => sum + RECORD_HEADER_BYTES + key.length + value.length, 0) +

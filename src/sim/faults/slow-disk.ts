@@ -1,12 +1,12 @@
 import { prefixKeyRange } from "../../engine/kv/key-range.ts";
-import { DEFAULT_TUNING } from "../../engine/kv/store/tuning.ts";
+import { DEFAULT_STORE_TUNING } from "../../engine/kv/store/tuning.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { sendAndCheckOperation } from "../world/clients/checked-calls.ts";
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
-import { plainRangeOperation } from "../../net/requests/request-format.ts";
+import { rangeOperationWithDefaults } from "../../net/requests/request-format.ts";
 
 /**
  * The latency of one disk read. Range requests and garbage collection make about a dozen reads in two event loop turns,
@@ -30,11 +30,11 @@ export function slowDownLeaderDiskReads(healed: HealedCluster): void {
   const { tuning } = segments;
   const what = `each read from the disk of server ${server.id}, the leader, takes ${DISK_READ_LATENCY_US / 1000} ms`;
   healed.beginPhase(`${what}: it must stay the leader`);
-  const { stepKeys } = DEFAULT_TUNING;
+  const { stepKeys } = DEFAULT_STORE_TUNING;
   segments.tuning = { ...tuning, chunkBytes: TINY_SEGMENT_CHUNK_BYTES, stepKeys, nowMs: () => clock.nowMs() };
   for (const segment of segments.all()) segment.values.closeChunk();
   const operations = new RandomOperations(cluster);
-  const puts = RANGE_WORKLOAD_KEYS.map((key) => operations.put(key, 0));
+  const puts = RANGE_WORKLOAD_KEYS.map((key) => operations.randomPut(key, 0));
   const fill = { kind: "transaction", compare: [], success: puts, failure: [] } as const;
   healed.runUntilSettled(node.execute({ kind: "operation", operation: fill, request: null, routed: null }));
   healed.runUntilConverged("after the keys for slow reads were written");
@@ -46,13 +46,13 @@ export function slowDownLeaderDiskReads(healed: HealedCluster): void {
       CONVERGENCE_TIMEOUT_US + 2 * RANGE_READS_PER_TXN * RANGE_WORKLOAD_KEYS.length * DISK_READ_LATENCY_US;
     const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
     const ranges = Array.from({ length: RANGE_READS_PER_TXN }, () =>
-      plainRangeOperation(prefixKeyRange("r/")),
+      rangeOperationWithDefaults(prefixKeyRange("r/")),
     );
     server.disk.blockingReadLatencyUs = DISK_READ_LATENCY_US;
     sendAndCheckOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
     const isAnswered = healed.runUntil(allowedUs, () => client.isIdle);
     server.disk.blockingReadLatencyUs = 0;
-    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !clock.isBlocked);
+    healed.runUntil(CONVERGENCE_TIMEOUT_US, () => !clock.isEventLoopBlocked);
     healed.runFor(ELECTION_TIMEOUT_US);
     check("Stable leader", leads(), () => `${what}, and it has lost its term: ${healed.describe()}`);
     check("Pending requests are answered", isAnswered, () => `${what}, and a long read gets no answer`);

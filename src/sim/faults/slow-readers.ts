@@ -35,14 +35,14 @@ export function compactDuringSlowReads(healed: HealedCluster): void {
   if (random.chance(UNLIMITED_HISTORY_CHANCE))
     Object.assign(cluster.historyLimits, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < COMPACTION_ROUNDS; round += 1) {
-    commit({ kind: "operation", operation: operations.bulkPut(0.8) });
+    commit({ kind: "operation", operation: operations.randomBulkPutTxn(0.8) });
     cpuTimeClock.fixedTurnDurationUs = healed.meanReplicationLatencyUs * random.pick([0.02, 0.1, 0.5, 4]);
     for (let read = 0; read < READS_PER_ROUND; read += 1) sendRandomRead(client, operations).catch(fail);
-    sendAndCheckOperation(client, operations.readAndDelete()).catch(fail);
+    sendAndCheckOperation(client, operations.randomReadAndDeleteTxn()).catch(fail);
     healed.runFor(random.int(1, 3 * healed.meanReplicationLatencyUs));
     commit({
       kind: "operation",
-      operation: random.chance(0.3) ? operations.delete() : operations.bulkPut(0.5),
+      operation: random.chance(0.3) ? operations.randomDelete() : operations.randomBulkPutTxn(0.5),
     });
     commit({ kind: "compact", revision: checks.stateMachineChecker.model.revision });
   }

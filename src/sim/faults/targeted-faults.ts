@@ -45,7 +45,7 @@ import { compactDuringSlowReads } from "./slow-readers.ts";
 import { damageMajority } from "./damage/rebuilds.ts";
 import { injectBitRot } from "./damage/rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
-import { makeTargetedMembershipChanges, removeNeededVoter } from "./targeted-membership-changes.ts";
+import { makeTargetedMembershipChanges, tryRemovalThatBreaksQuorum } from "./targeted-membership-changes.ts";
 import { partiallyIsolateLeader } from "./disabled-leader.ts";
 import { runLeaseOrLockScenario } from "./waiting-clients.ts";
 import {
@@ -57,24 +57,24 @@ import {
 } from "./targeted/followers.ts";
 import {
   killLeader,
-  loseTwoLeaders,
+  isolateTwoSuccessiveLeaders,
   pauseLeader,
-  overwriteLeaderProposals,
+  deposeLeaderWithPendingProposals,
   restartOnSlowDisk,
 } from "./targeted/leaders.ts";
 import { hitQuotaAndRateLimits } from "./targeted/limits.ts";
 import { fillDisksWithKeys } from "./targeted/full-store.ts";
 import { fillDiskAtCheckpoint, fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
 import { retryEvictedCalls } from "./targeted/forgotten-calls.ts";
-import { skipForwardedPutViaSnapshot } from "./targeted/skipped-write.ts";
+import { forwardPutThenCatchUpBySnapshot } from "./targeted/skipped-write.ts";
 
 /** The probability that a run makes a follower lose its disk or files. It is low because resending all data can take long. */
 const LOST_DISK_CHANCE = 0.2;
 const STALLED_DISK_CHANCE = 0.1;
 const DISABLED_LEADER_CHANCE = 0.15;
-const DAMAGED_MAJORITY_CHANCE = 0.3;
+const CHANCE_OF_DAMAGING_MAJORITY = 0.3;
 const THROTTLED_LINKS_CHANCE = 0.1;
-const FULL_STORE_CHANCE = 0.1;
+const FILL_DISKS_WITH_KEYS_CHANCE = 0.1;
 const SLOW_READS_CHANCE = 0.15;
 /** The fraction of runs in which the files of all running members are damaged. */
 const BIT_ROT_CHANCE = 0.2;
@@ -82,7 +82,7 @@ const BIT_ROT_CHANCE = 0.2;
 const FULL_QUOTA_CHANCE = 0.3;
 /** The probability of the fault in which clients reach the quota and the rate limit of a key prefix. */
 const QUOTA_AND_RATE_LIMIT_CHANCE = 0.4;
-const TWO_LOST_LEADERS_CHANCE = 0.5;
+const ISOLATE_TWO_LEADERS_CHANCE = 0.5;
 /** The probability that the leader is paused instead of killed. It is low because a pause takes longer to simulate. */
 const LEADER_PAUSE_CHANCE = 0.3;
 
@@ -94,7 +94,7 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   fillLeadersDisk,
   makeTargetedMembershipChanges,
   loseFollowersDisk,
-  loseTwoLeaders,
+  loseTwoLeaders: isolateTwoSuccessiveLeaders,
   pauseLeader,
   killLeader,
   restartOnSlowDisk,
@@ -111,10 +111,10 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
   damageMajority,
   fillWithStore: fillDisksWithKeys,
   reachLimits: hitQuotaAndRateLimits,
-  replaceProposals: overwriteLeaderProposals,
+  replaceProposals: deposeLeaderWithPendingProposals,
   damageEndAfterPowerLoss: damageLogTailAfterPowerLoss,
-  removeNeededVoter,
-  skipForwardedWrite: skipForwardedPutViaSnapshot,
+  removeNeededVoter: tryRemovalThatBreaksQuorum,
+  skipForwardedWrite: forwardPutThenCatchUpBySnapshot,
   fillDiskAtCheckpoint,
 };
 
@@ -124,10 +124,10 @@ const FAULT_INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) =>
  */
 export function injectTargetedFaults(healed: HealedCluster): void {
   const { settings, random } = healed.cluster;
-  for (const fault of settings.targeted ?? pickRandomFaults(random)) FAULT_INJECTORS[fault](healed);
+  for (const fault of settings.targeted ?? chooseFaultsForRun(random)) FAULT_INJECTORS[fault](healed);
 }
 
-function* pickRandomFaults(random: Random): Generator<TargetedFault> {
+function* chooseFaultsForRun(random: Random): Generator<TargetedFault> {
   yield "disturbFollowers";
   yield "leaveFollowerBehind";
   yield "cutFollowersLog";
@@ -135,7 +135,7 @@ function* pickRandomFaults(random: Random): Generator<TargetedFault> {
   yield "fillLeadersDisk";
   yield "makeTargetedMembershipChanges";
   if (random.chance(LOST_DISK_CHANCE)) yield "loseFollowersDisk";
-  if (random.chance(TWO_LOST_LEADERS_CHANCE)) yield "loseTwoLeaders";
+  if (random.chance(ISOLATE_TWO_LEADERS_CHANCE)) yield "loseTwoLeaders";
   if (random.chance(LEADER_PAUSE_CHANCE)) yield "pauseLeader";
   else yield "killLeader";
   yield "restartOnSlowDisk";
@@ -149,8 +149,8 @@ function* pickRandomFaults(random: Random): Generator<TargetedFault> {
   if (random.chance(THROTTLED_LINKS_CHANCE)) yield "narrowLinks";
   if (random.chance(BIT_ROT_CHANCE)) yield "rotFiles";
   if (random.chance(SLOW_READS_CHANCE)) yield "slowDownReads";
-  if (random.chance(DAMAGED_MAJORITY_CHANCE)) yield "damageMajority";
-  if (random.chance(FULL_STORE_CHANCE)) yield "fillWithStore";
+  if (random.chance(CHANCE_OF_DAMAGING_MAJORITY)) yield "damageMajority";
+  if (random.chance(FILL_DISKS_WITH_KEYS_CHANCE)) yield "fillWithStore";
   else if (random.chance(QUOTA_AND_RATE_LIMIT_CHANCE)) yield "reachLimits";
   else
     yield random.pick<TargetedFault>([

@@ -12,10 +12,10 @@
  *   a new server is added                  it soon votes (M5)
  */
 import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
-import { memberOf, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
+import { findMemberById, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
-import { spareServerAddress } from "../world/network.ts";
+import { addressOfAddedServer } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "./healed-cluster.ts";
 
@@ -123,7 +123,7 @@ function removeFollower(healed: HealedCluster): void {
   const { leader, follower } = picked;
   const { currentTerm } = leader.node.status();
   healed.isolate(follower.server);
-  requireMembershipChange(healed, leader, { kind: "remove", id: follower.server.id });
+  changeMembershipOrFail(healed, leader, { kind: "remove", id: follower.server.id });
   healed.runFor(SETTLE_TIME_US);
   healed.cluster.network.heal();
   healed.runFor(SETTLE_TIME_US);
@@ -162,7 +162,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
   }
   network.heal();
   healed.runUntilConverged("after a removal was undone");
-  check("Membership", memberOf(healed.configuration, id) !== null, () => {
+  check("Membership", findMemberById(healed.configuration, id) !== null, () => {
     return `server ${id} was removed by a change that only server ${server.id} had: ${healed.describe()}`;
   });
   server.kill();
@@ -171,7 +171,7 @@ function rollBackUncommittedRemoval(healed: HealedCluster): void {
 }
 
 /** Kills one of three voters. The leader must then refuse to remove itself, because that would leave no quorum. */
-export function removeNeededVoter(healed: HealedCluster): void {
+export function tryRemovalThatBreaksQuorum(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null || votersOf(healed.configuration).length !== 3) return;
   const { leader, follower } = picked;
@@ -191,7 +191,7 @@ function removeLeader(healed: HealedCluster): void {
   const { leader, runningVoters } = healed;
   const votersLeft = votersOf(healed.configuration).length - 1;
   if (leader === null || votersLeft === 0 || runningVoters.length - 1 < majority(votersLeft)) return;
-  requireMembershipChange(healed, leader, { kind: "remove", id: leader.server.id });
+  changeMembershipOrFail(healed, leader, { kind: "remove", id: leader.server.id });
   const newLeader = (): ServerWithNode | null => {
     const next = healed.leader;
     return next?.server === leader.server ? null : next;
@@ -211,7 +211,7 @@ function removeLeader(healed: HealedCluster): void {
 function addSpareServer(healed: HealedCluster): void {
   const { leader } = healed;
   const outside = healed.cluster.servers.filter(({ id, state }) => {
-    return memberOf(healed.configuration, id) === null && state.kind !== "refused";
+    return findMemberById(healed.configuration, id) === null && state.kind !== "refused";
   });
   const [server] = healed.cluster.random.shuffle(outside);
   if (leader !== null && server !== undefined) addServer(healed, leader, server);
@@ -227,19 +227,20 @@ function addServer(healed: HealedCluster, leader: ServerWithNode, server: SimSer
   } else {
     server.start();
   }
-  const isFirstMember = memberOf(healed.cluster.checks.configurations.committedAt(0), id) !== null;
-  requireMembershipChange(healed, leader, {
+  const isFirstMember =
+    findMemberById(healed.cluster.checks.configurationTracker.committedConfigurationAt(0), id) !== null;
+  changeMembershipOrFail(healed, leader, {
     kind: "add",
     id,
-    address: isFirstMember ? "" : spareServerAddress(id),
+    address: isFirstMember ? "" : addressOfAddedServer(id),
   });
   healed.runUntilConverged(`after server ${id} was added`);
   // Look up the leader again: a server with its old files may have had a higher term, and so forced an election.
-  requireMembershipChange(healed, healed.leader ?? leader, { kind: "promote", id });
+  changeMembershipOrFail(healed, healed.leader ?? leader, { kind: "promote", id });
   healed.runUntilConverged(`after server ${id} was promoted`);
 }
 
-function requireMembershipChange(
+function changeMembershipOrFail(
   healed: HealedCluster,
   leader: ServerWithNode,
   wanted: ConfigurationChange,
@@ -256,8 +257,9 @@ function requireMembershipChange(
   }
   // Accept an unknown outcome of "add" if the change was committed. This happens if the added server has a higher term:
   // it deposes the leader, and the next leader may then commit the change.
-  const { committedConfiguration } = healed.cluster.checks.configurations;
-  const isAdded = wasUnknown && wanted.kind === "add" && memberOf(committedConfiguration, wanted.id) !== null;
+  const { committedConfiguration } = healed.cluster.checks.configurationTracker;
+  const isAdded =
+    wasUnknown && wanted.kind === "add" && findMemberById(committedConfiguration, wanted.id) !== null;
   check("Membership", outcome?.kind === "done" || isAdded, () => {
     return `server ${id} does not ${wanted.kind} server ${wanted.id}: ${JSON.stringify(outcome)}: ${healed.describe()}`;
   });

@@ -10,17 +10,17 @@ import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-o
 import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The virtual time in which the slowest server clock advances by one second. */
-const MAX_US_PER_CLOCK_SECOND = 1_000_000 / 0.9;
+const ONE_SECOND_ON_SLOWEST_CLOCK_US = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const MAX_LEASE_EXPIRY_DELAY_US = 600_000;
 /** The interval at which the leader checkpoints the remaining TTL of a lease of `LONG_TTL_SECONDS`. */
 const TTL_CHECKPOINT_INTERVAL_SECONDS = 10;
 const LONG_TTL_SECONDS = 120;
-const RENEWAL_INTERVAL_US = 400_000;
+const LEASE_RENEWAL_INTERVAL_US = 400_000;
 /** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
-const LONG_WRITE_DURATION_US = 3_500_000;
+const SLOW_TXN_DURATION_US = 3_500_000;
 /** The number of range scans in the slow write. It is just below the most that cluster version 1 allows in a transaction. */
-const SCANS_PER_LONG_WRITE = 30;
+const RANGE_SCANS_IN_SLOW_TXN = 30;
 /** A frontend id that no simulated frontend uses. */
 const UNUSED_ROUTER_ID = 1_000_004;
 
@@ -34,7 +34,7 @@ export function runLeaseOrLockScenario(healed: HealedCluster): void {
     ...(settings.contenders > 0 ? [checkLockHandover] : []),
     ...(hasLeases ? [checkLeasesExpireOnTime] : []),
     ...(hasLeases && savesTimes ? [checkTtlCheckpoints, checkTtlCheckpoints] : []),
-    ...(hasLeases && settings.store.stepKeys < 10 ? [renewDuringLongWrite, renewDuringLongWrite] : []),
+    ...(hasLeases && settings.store.stepKeys < 10 ? [renewLeaseDuringSlowTxn, renewLeaseDuringSlowTxn] : []),
   ]);
   if (scenario === undefined) return;
   const client = new DirectClient(
@@ -66,12 +66,12 @@ function checkLeasesExpireOnTime(healed: HealedCluster, client: DirectClient): v
   const ends = new Map<LeaseId, number>();
   const granted = random.shuffle([2, 2, 3, 4, 5]).flatMap((seconds) => {
     const lease = grantLease(healed, client, seconds);
-    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * MAX_US_PER_CLOCK_SECOND);
+    if (lease !== null) ends.set(lease, timeline.nowUs + seconds * ONE_SECOND_ON_SLOWEST_CLOCK_US);
     return lease === null ? [] : [{ lease, seconds }];
   });
   for (const { lease, seconds } of random.subset(granted, 0.3)) {
     if (healed.runUntilSettled(renewLeaseAndCheck(client, lease)) === null) ends.delete(lease);
-    else ends.set(lease, timeline.nowUs + seconds * MAX_US_PER_CLOCK_SECOND);
+    else ends.set(lease, timeline.nowUs + seconds * ONE_SECOND_ON_SLOWEST_CLOCK_US);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
     // A renewal must fail once the TTL is over, even if the leader has not revoked the lease yet.
@@ -101,14 +101,14 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
   );
   const [idle = null, ...renewed] = leases;
   if (idle === null) return;
-  healed.runFor((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * MAX_US_PER_CLOCK_SECOND);
+  healed.runFor((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * ONE_SECOND_ON_SLOWEST_CLOCK_US);
   const before = healed.runUntilSettled(queryLeaseTtlAndCheck(client, idle));
   const savedSeconds = (): number =>
     checks.stateMachineChecker.model.leases.get(idle)?.checkpointedTtlSeconds ?? Infinity;
   const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_INTERVAL_SECONDS;
   check(
     "Leases",
-    healed.runUntil(MAX_US_PER_CLOCK_SECOND, () => savedSeconds() <= maxSeconds),
+    healed.runUntil(ONE_SECOND_ON_SLOWEST_CLOCK_US, () => savedSeconds() <= maxSeconds),
     () => {
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
@@ -133,7 +133,7 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
  * Also tests the reuse of lease ids. Entries queued behind the slow write revoke two other leases, and grant their ids
  * again. Until those entries are applied, the leader keeps counting down the old leases' TTLs.
  */
-function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
+function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;
   healed.beginPhase("a write takes seconds to apply: a lease that is renewed meanwhile must not end");
   const success = RANGE_WORKLOAD_KEYS.map(
@@ -146,8 +146,8 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   const lease = grantLease(healed, client, 2);
   if (lease === null) return;
   const stepUs =
-    (LONG_WRITE_DURATION_US * settings.store.stepKeys) / (SCANS_PER_LONG_WRITE * RANGE_WORKLOAD_KEYS.length);
-  const untilUs = timeline.nowUs + LONG_WRITE_DURATION_US;
+    (SLOW_TXN_DURATION_US * settings.store.stepKeys) / (RANGE_SCANS_IN_SLOW_TXN * RANGE_WORKLOAD_KEYS.length);
+  const untilUs = timeline.nowUs + SLOW_TXN_DURATION_US;
   for (const { server } of healed.runningMembers) {
     if (server.state.kind !== "running") continue;
     const { process: clock, machine } = server.state;
@@ -156,7 +156,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   const commands: readonly CommandContent[] = [
     {
       kind: "operation",
-      operation: new RandomOperations(healed.cluster).slowCompareTxn(SCANS_PER_LONG_WRITE),
+      operation: new RandomOperations(healed.cluster).slowCompareTxn(RANGE_SCANS_IN_SLOW_TXN),
     },
     ...reused.flatMap((id): CommandContent[] => {
       if (id === null) return [];
@@ -172,7 +172,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   }
   while (timeline.nowUs < untilUs + MAX_LEASE_EXPIRY_DELAY_US) {
     renewLeaseAndCheck(client, lease).catch(fail);
-    healed.runFor(RENEWAL_INTERVAL_US);
+    healed.runFor(LEASE_RENEWAL_INTERVAL_US);
   }
   check(
     "Leases",
@@ -188,7 +188,7 @@ function checkLockHandover(healed: HealedCluster, client: DirectClient): void {
   const key = first === null ? null : healed.runUntilSettled(lock(client, first));
   if (key === null || second === null) return;
   const waiting = lock(
-    new DirectClient("next client", healed.cluster, client.servers, 3 * MAX_US_PER_CLOCK_SECOND),
+    new DirectClient("next client", healed.cluster, client.servers, 3 * ONE_SECOND_ON_SLOWEST_CLOCK_US),
     second,
   );
   waiting.catch(fail);

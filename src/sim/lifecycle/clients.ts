@@ -29,7 +29,7 @@ export interface OutcomeCounts {
 
 export class Clients {
   /** Set to false to leave the cluster idle, so that its log tail stays unchanged and it takes no checkpoints. */
-  areWriting = true;
+  shouldWrite = true;
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
   #writeCount = 0;
@@ -44,15 +44,15 @@ export class Clients {
     const site = this.#site;
     const { random, fail } = site.environment;
     for (;;) {
-      await site.sleep(this.areWriting ? random.intSkewedToMin(5, MAX_THINK_TIME_MS) : MAX_THINK_TIME_MS);
+      await site.sleep(this.shouldWrite ? random.intSkewedToMin(5, MAX_THINK_TIME_MS) : MAX_THINK_TIME_MS);
       const machine = random.pick(site.machines);
-      const { acknowledgedWrites } = site.writeLedger;
+      const { acknowledgedWrites } = site.ledgerOfWrites;
       const write = acknowledgedWrites.at(-1 - random.intSkewedToMin(0, acknowledgedWrites.length));
       if (random.chance(0.5)) {
-        if (this.areWriting) this.put(machine).catch(fail);
+        if (this.shouldWrite) this.put(machine).catch(fail);
       } else if (random.chance(0.3)) {
         // Overwrite one key repeatedly, to trigger garbage collection of value segments.
-        if (this.areWriting)
+        if (this.shouldWrite)
           void site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
       } else if (write !== undefined)
         this.#readAndVerify(machine, [write], keyOfWrite(write), "").catch(fail);
@@ -73,7 +73,7 @@ export class Clients {
     );
     const isDone = this.#site.isFromExpectedCluster(answer);
     this.#outcomeCounts[isDone ? "done" : "unknown"] += 1;
-    if (isDone) this.#site.writeLedger.acknowledgedWrites.push(write);
+    if (isDone) this.#site.ledgerOfWrites.acknowledgedWrites.push(write);
     return isDone;
   }
 
@@ -82,8 +82,8 @@ export class Clients {
    * member does not answer.
    */
   async verifyAllWrites(machine: SimMachine): Promise<boolean> {
-    const { acknowledgedWrites } = this.#site.writeLedger;
-    const lost = this.#site.writeLedger.unreadableWrites();
+    const { acknowledgedWrites } = this.#site.ledgerOfWrites;
+    const lost = this.#site.ledgerOfWrites.unreadableWrites();
     if (lost.size === 0) return this.#readAndVerify(machine, [...acknowledgedWrites], "key", "kez");
     const writes = acknowledgedWrites.filter((write) => !lost.has(write));
     return (

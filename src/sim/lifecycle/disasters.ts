@@ -21,13 +21,13 @@ export async function runForceNewClusterScenario(
   site: ClusterSite,
   hasRead: (survivor: SimMachine) => Promise<boolean>,
 ): Promise<void> {
-  const { machines, writeLedger, environment } = site;
+  const { machines, ledgerOfWrites, environment } = site;
   const survivor = environment.random.pick(machines);
   if (survivor.flags.forceNewCluster) return;
   const others = machines.filter((machine) => machine !== survivor);
   await site.callEtcdApi(survivor, etcdRequest("KV/Put", [1, "compared"], [2, COMPARED_VALUE]));
   // Only the writes acknowledged so far must survive. Later ones may never reach the survivor.
-  const kept = [...writeLedger.acknowledgedWrites];
+  const kept = [...ledgerOfWrites.acknowledgedWrites];
   await site.requireEventually(`${survivor.host} has all writes`, () => hasRead(survivor));
   // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
   await site.sleep(FSYNC_WAIT_MS);
@@ -41,7 +41,7 @@ export async function runForceNewClusterScenario(
   // Do not destroy a value when the backup simulator calls this function. That simulator reads every value after each
   // applied entry, so a lost value would crash the member.
   const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
-  if (mayLoseValue && environment.random.chance(0.5)) await forceClusterWithLostValue(site, survivor);
+  if (mayLoseValue && environment.random.chance(0.5)) await forceNewClusterAfterValueLoss(site, survivor);
   await site.requireEventually(`${survivor.host} has kept all writes`, () => hasRead(survivor));
   for (const machine of others) {
     machine.lastExitError = "";
@@ -70,7 +70,7 @@ function destroyStateFile(site: ClusterSite, { host, drive }: SimMachine): void 
  * Destroys a value that a transaction in the log compares, so that the entry cannot be replayed. A second
  * --force-new-cluster must still succeed (rule B5).
  */
-async function forceClusterWithLostValue(site: ClusterSite, machine: SimMachine): Promise<void> {
+async function forceNewClusterAfterValueLoss(site: ClusterSite, machine: SimMachine): Promise<void> {
   const isGreater = nestedField(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
   await site.callEtcdApi(
     machine,
@@ -102,8 +102,8 @@ export async function restoreSiteFromBackup(
   site: ClusterSite,
   afterBackup?: () => Promise<void>,
 ): Promise<void> {
-  const { machines, writeLedger, environment } = site;
-  const kept = [...writeLedger.acknowledgedWrites];
+  const { machines, ledgerOfWrites, environment } = site;
+  const kept = [...ledgerOfWrites.acknowledgedWrites];
   const backup = await takeBackup(site, machines[0]).catch(nullIfRaftKvError);
   if (backup === null) return;
   if (afterBackup) await afterBackup();
@@ -147,12 +147,12 @@ export async function takeBackup(
 export async function abandonCluster(site: ClusterSite, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.writeLedger.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWrites = kept;
   site.forgetClusterId();
 }
 
-export function mountEmptyVolume({ writeLedger }: ClusterSite, machine: SimMachine): void {
+export function mountEmptyVolume({ ledgerOfWrites }: ClusterSite, machine: SimMachine): void {
   machine.kill();
-  writeLedger.volumes.delete(machine.drive.volume);
+  ledgerOfWrites.volumes.delete(machine.drive.volume);
   machine.drive.mount(new Volume());
 }

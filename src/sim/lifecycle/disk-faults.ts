@@ -18,7 +18,7 @@ const ELECTION_WAIT_MS = 2000;
 const CATCH_UP_TIMEOUT_MS = 10_000;
 const ANY_FILE_PATTERN = /./;
 /** The kinds of files that a fault may hit. A kind is listed several times to make it more likely. */
-const WEIGHTED_FILE_PATTERNS = [
+const FAULT_TARGET_FILE_PATTERNS = [
   VALUES_FILE_PATTERN,
   VALUES_FILE_PATTERN,
   LOG_FILE_PATTERN,
@@ -53,7 +53,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     parent.remove(name);
     parent.sync();
   }),
-  lostWrites: sometimesWhileStopped(loseLastSectors),
+  lostWrites: withChanceOfStoppingMemberFirst(loseLastSectors),
   /**
    * Cuts power under load, and loses synced writes that were only in the disk's cache. The `synced-end` file, which
    * records the last synced entry, may then be outdated too.
@@ -114,7 +114,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
   EACCES: ioErrorFault("EACCES"),
   EROFS: ioErrorFault("EROFS"),
   EMFILE: ioErrorFault("EMFILE"),
-  ENOSPC: sometimesWhileStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
+  ENOSPC: withChanceOfStoppingMemberFirst(async ({ site, random }, { host, drive: { disk, volume } }) => {
     // A member keeps a reserve file, which it releases when its disk is full. Sometimes empty that file, as if another
     // program had already taken the released space.
     const hasReserve = random.chance(0.7);
@@ -137,7 +137,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
  */
 export async function recreateLostValueFiles(site: ClusterSite): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
-    site.writeLedger.irreplaceableFiles(drive.volume);
+    site.ledgerOfWrites.irreplaceableFiles(drive.volume);
   const waiting = site.machines.filter((machine) => missingAt(machine).length > 0);
   if (waiting.length === 0 || (await site.pollUntil(() => haveAllMembersCaughtUp(site), CATCH_UP_TIMEOUT_MS)))
     return;
@@ -168,7 +168,7 @@ async function loseLastSectors(context: FaultContext, machine: SimMachine): Prom
   return () => {};
 }
 
-function sometimesWhileStopped(fault: FaultInjector): FaultInjector {
+function withChanceOfStoppingMemberFirst(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     if (context.random.chance(0.4)) return fault(context, machine);
     await stopOrKill(context, machine);
@@ -179,14 +179,14 @@ function sometimesWhileStopped(fault: FaultInjector): FaultInjector {
 }
 
 function ioErrorFault(code: InjectedIoError["code"]): FaultInjector {
-  return sometimesWhileStopped(async ({ site, random }, { host, drive }) => {
+  return withChanceOfStoppingMemberFirst(async ({ site, random }, { host, drive }) => {
     const existing = new Set(drive.volume.files().map(({ file }) => file));
     const error = {
       filesAtInjection: existing,
       code,
       pathPattern:
         code === "EIO" || code === "EACCES"
-          ? random.pick([VALUES_FILE_PATTERN, random.pick(WEIGHTED_FILE_PATTERNS)])
+          ? random.pick([VALUES_FILE_PATTERN, random.pick(FAULT_TARGET_FILE_PATTERNS)])
           : ANY_FILE_PATTERN,
     };
     site.traceOperatorAction(`${host} gets ${code} for ${error.pathPattern}`);
@@ -199,7 +199,7 @@ function blockDamageFault(
   verb: string,
   change: (block: FileBlock, context: FaultContext, machine: SimMachine) => void,
 ): FaultInjector {
-  return sometimesWhileStopped(async (context, machine) => {
+  return withChanceOfStoppingMemberFirst(async (context, machine) => {
     const block = pickBlock(context.random, machine);
     if (block === null || context.machinesWithVolumeFault.has(machine)) return null;
     damageBlock(context, machine, verb, block, () => change(block, context, machine));
@@ -219,7 +219,7 @@ function damageBlock(
     `the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`,
   );
   faultImpact.addEffects(machine, ...effectsOfDamage(block));
-  site.writeLedger.damageFile(machine.drive.volume, block, change);
+  site.ledgerOfWrites.applyAndRecordDamage(machine.drive.volume, block, change);
   file.sync();
 }
 
@@ -235,7 +235,7 @@ function effectsOfDamage({ name }: FileBlock): readonly FaultEffect[] {
  * same data.
  */
 function pickBlock(random: Random, { drive }: SimMachine): FileBlock | null {
-  const kind = random.pick(WEIGHTED_FILE_PATTERNS);
+  const kind = random.pick(FAULT_TARGET_FILE_PATTERNS);
   const files = drive.volume.dataFiles().filter(({ name }) => kind.test(name));
   const share =
     kind === ANY_FILE_PATTERN ? null : random.pick([0, 1, kind === LOG_FILE_PATTERN ? 1 : 0, null]);

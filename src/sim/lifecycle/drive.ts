@@ -41,12 +41,12 @@ export class Drive {
   onOperation: (name: FileOperation["name"]) => void = () => {};
   readonly #root = new MemoryDirectory();
   readonly #environment: SimEnvironment;
-  readonly #writeLedger: WriteLedger;
+  readonly #ledgerOfWrites: WriteLedger;
   #volume = new Volume();
 
   constructor(environment: SimEnvironment, ledger: WriteLedger) {
     this.#environment = environment;
-    this.#writeLedger = ledger;
+    this.#ledgerOfWrites = ledger;
     this.disk = new MemoryDisk(this.#root);
     this.mount(this.#volume);
   }
@@ -59,7 +59,7 @@ export class Drive {
   mount(volume: Volume): void {
     this.#volume.sync();
     this.#volume = volume;
-    this.#writeLedger.volumes.add(volume);
+    this.#ledgerOfWrites.volumes.add(volume);
     this.#root.set(MOUNT_POINT, volume.root);
     this.#root.sync();
   }
@@ -88,7 +88,11 @@ export class Drive {
       if (MODIFY_BY_PATH_OPERATIONS.test(name) && (own ??= this.#volume) !== this.#volume)
         fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));
       if (DESTRUCTIVE_OPERATIONS.test(name))
-        this.#writeLedger.checkLastCopyKept(this.#volume, target.slice(DATA_DIRECTORY.length + 1), what);
+        this.#ledgerOfWrites.checkLastCopyOfWritesKept(
+          this.#volume,
+          target.slice(DATA_DIRECTORY.length + 1),
+          what,
+        );
       return null;
     });
     return new DelayedFileSystem(

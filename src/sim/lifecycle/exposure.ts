@@ -65,7 +65,7 @@ export class FaultImpact {
    * Whether the cluster is allowed to stay down until --force-new-cluster. Damaged members need a quorum of intact
    * members to rejoin, and too few may be left.
    */
-  get clusterMayStayDown(): boolean {
+  get isClusterAllowedToStayDown(): boolean {
     // A member rebuilds a lost state file by asking all voters for their terms. That needs every voter's other files to
     // be intact, and an exact record of the member's last synced entry.
     const canPollTerms =

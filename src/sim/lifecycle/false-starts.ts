@@ -2,7 +2,7 @@
  * Simulates operator mistakes that could start a second cluster while the first is healthy. Each function undoes its
  * mistake afterwards, or rejects with Violation.
  */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
@@ -14,9 +14,9 @@ import { Volume } from "./volume.ts";
  * How long to watch for a member that wrongly bootstraps a second cluster. This is longer than a starting member waits
  * to hear from an existing cluster.
  */
-const WRONG_BOOTSTRAP_WAIT_MS = 4000;
+const TIME_TO_RULE_OUT_BOOTSTRAP_MS = 4000;
 /** Time for the service manager to start a member twice. */
-const TWO_RESTARTS_WAIT_MS = 5000;
+const TIME_TO_START_MEMBER_TWICE_MS = 5000;
 
 /**
  * Checks that --force-new-cluster is refused while the cluster has a leader, and stays refused after the other members
@@ -38,13 +38,13 @@ export async function forceClusterDespiteLeader(site: ClusterSite): Promise<void
   );
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a leader`);
   const others = site.machines.filter((each) => each !== machine);
-  const ahead = defined(others[0], "a follower has a leader");
+  const ahead = requireDefined(others[0], "a follower has a leader");
   await site.requireEventually(`${ahead.host} has a later write`, async () =>
     site.isFromExpectedCluster(await site.callEtcdApi(ahead, etcdRequest("KV/Put", [1, "churn"]))),
   );
   await site.sleep(FSYNC_WAIT_MS);
   for (const other of others) other.kill();
-  await site.sleep(TWO_RESTARTS_WAIT_MS);
+  await site.sleep(TIME_TO_START_MEMBER_TWICE_MS);
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster after a refusal`);
 
   machine.kill();
@@ -68,7 +68,7 @@ export async function forceClusterDespiteLeader(site: ClusterSite): Promise<void
  * that no second cluster results (rules P9, P19).
  */
 export async function startWithoutVolumes(site: ClusterSite): Promise<void> {
-  const { machines, writeLedger, environment } = site;
+  const { machines, ledgerOfWrites, environment } = site;
   if (machines.length === 1) return;
   site.traceOperatorAction("starts a majority without its volumes");
   environment.faultCounter.increment("majorityUnmounted");
@@ -79,7 +79,7 @@ export async function startWithoutVolumes(site: ClusterSite): Promise<void> {
     machine.drive.mount(new Volume());
     machine.start();
   }
-  await site.sleep(WRONG_BOOTSTRAP_WAIT_MS);
+  await site.sleep(TIME_TO_RULE_OUT_BOOTSTRAP_MS);
   for (const { host, flags, isServing } of unmounted) {
     const mayServe = flags.initialCluster.length === 1;
     check("One cluster", mayServe || !isServing, () => `${host} serves without the members that have data`);
@@ -91,7 +91,7 @@ export async function startWithoutVolumes(site: ClusterSite): Promise<void> {
     });
   for (const [machine, volume] of volumes) {
     machine.kill();
-    writeLedger.volumes.delete(machine.drive.volume);
+    ledgerOfWrites.volumes.delete(machine.drive.volume);
     machine.drive.mount(volume);
   }
   for (const machine of unmounted) machine.start();

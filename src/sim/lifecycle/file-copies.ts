@@ -1,6 +1,6 @@
 /** The operator copies the files of running members one by one, as cp, rsync and tar do, and later puts those copies back (rule P20). */
 import { majority } from "../../engine/raft/quorum.ts";
-import { MemoryDirectory, MemoryFile, type MemoryNode } from "../world/memory-disk.ts";
+import { MemoryDirectory, MemoryFile, type MemoryFileOrDirectory } from "../world/memory-disk.ts";
 import type { Clients } from "./clients.ts";
 import { abandonCluster } from "./disasters.ts";
 import type { SimMachine } from "./machine.ts";
@@ -31,14 +31,14 @@ const DELAY_BETWEEN_STARTS_MS = 500;
  * is healthy again. Rejects with Violation.
  */
 export async function restoreFileCopies(site: ClusterSite, clients: Clients): Promise<void> {
-  const { machines, writeLedger } = site;
+  const { machines, ledgerOfWrites } = site;
   const { random, faultCounter } = site.environment;
   const copied = random
     .shuffle(machines)
     .slice(0, random.pick([1, majority(machines.length), machines.length]));
   await requireAllWritesServed(site, clients);
   await site.sleep(DELAY_BEFORE_COPY_MS);
-  const before = [...writeLedger.acknowledgedWrites];
+  const before = [...ledgerOfWrites.acknowledgedWrites];
   const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {
     site.traceOperatorAction(`copies the files of ${machine.host}`);
@@ -52,12 +52,12 @@ export async function restoreFileCopies(site: ClusterSite, clients: Clients): Pr
   }
   for (let left = random.int(0, 20); left > 0; left--) await clients.put(random.pick(machines));
   // Writes made after the copy must survive unless every member is rolled back.
-  const kept = copied.length === machines.length ? before : [...writeLedger.acknowledgedWrites];
+  const kept = copied.length === machines.length ? before : [...ledgerOfWrites.acknowledgedWrites];
   await requireAllWritesServed(site, clients);
   await site.sleep(DELAY_BETWEEN_STARTS_MS);
   faultCounter.increment("fileCopies");
   if (copied.length >= majority(machines.length)) await abandonCluster(site, kept);
-  for (const [machine, copy] of copies) restoreCopy(site, machine, copy);
+  for (const [machine, copy] of copies) restoreMemberFilesFromCopy(site, machine, copy);
   for (const machine of random.shuffle(machines)) {
     machine.start();
     await site.sleep(random.pick([0, DELAY_BETWEEN_STARTS_MS]));
@@ -111,7 +111,11 @@ async function copyFile(
 }
 
 /** Writes the copy to an empty volume, or over the member's files. */
-export function restoreCopy(site: ClusterSite, machine: SimMachine, copy: MemoryDirectory): void {
+export function restoreMemberFilesFromCopy(
+  site: ClusterSite,
+  machine: SimMachine,
+  copy: MemoryDirectory,
+): void {
   const { random, timeline } = site.environment;
   const isInPlace = random.chance(0.4);
   site.traceOperatorAction(
@@ -121,7 +125,7 @@ export function restoreCopy(site: ClusterSite, machine: SimMachine, copy: Memory
   const volume = new Volume(isInPlace ? machine.drive.volume.copy().root : undefined);
   overwriteDirectory(volume.root, copy, timeline.nowUs / 1000);
   volume.sync();
-  site.writeLedger.volumes.delete(machine.drive.volume);
+  site.ledgerOfWrites.volumes.delete(machine.drive.volume);
   machine.drive.mount(volume);
 }
 
@@ -129,7 +133,7 @@ export function restoreCopy(site: ClusterSite, machine: SimMachine, copy: Memory
 function overwriteDirectory(target: MemoryDirectory, source: MemoryDirectory, nowMs: number): void {
   for (const name of source.names()) {
     const former = target.get(name);
-    let node: MemoryNode | null = source.get(name);
+    let node: MemoryFileOrDirectory | null = source.get(name);
     if (node === null) continue;
     if (node instanceof MemoryDirectory) {
       const directory = former instanceof MemoryDirectory ? former : new MemoryDirectory();

@@ -28,7 +28,7 @@ export class WriteLedger {
    */
   readonly #damagedWritesByVolume = new Map<Volume, ReadonlySet<number>>();
   /** The value files that faults have deleted, with the writes that each contained. */
-  readonly #writesByRemovedValueFile = new Map<VolumeFile, readonly number[]>();
+  readonly #writesInDeletedValueFiles = new Map<VolumeFile, readonly number[]>();
   /** Maps a `.values` file to the original content of its `.keys` file, if a fault has damaged the `.keys` file. */
   readonly #intactKeysFileByValueFile = new Map<MemoryFile, string>();
   readonly #environment: SimEnvironment;
@@ -38,9 +38,9 @@ export class WriteLedger {
   }
 
   /** Runs `change`, which damages a file of the volume, and records which writes the damage has hit. */
-  damageFile(volume: Volume, damaged: VolumeFile, change: () => void): void {
+  applyAndRecordDamage(volume: Volume, damaged: VolumeFile, change: () => void): void {
     const { parent, name, file } = damaged;
-    const before = findWritesByOffset(file);
+    const before = intactWritesByOffset(file);
     const values = name.endsWith(".keys") ? parent.get(name.replace(".keys", ".values")) : null;
     if (values instanceof MemoryFile && !this.#intactKeysFileByValueFile.has(values))
       this.#intactKeysFileByValueFile.set(values, readAsLatin1(file));
@@ -48,7 +48,7 @@ export class WriteLedger {
     volume.noteDamage(damaged);
     // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
     // offset.
-    const after = parent.get(name) === null ? null : findWritesByOffset(file);
+    const after = parent.get(name) === null ? null : intactWritesByOffset(file);
     const hit = [...before]
       .filter(([offset, write]) => after?.get(offset) !== write)
       .map(([, write]) => write);
@@ -57,13 +57,13 @@ export class WriteLedger {
       new Set([...(this.#damagedWritesByVolume.get(volume) ?? []), ...hit]),
     );
     this.#markDestroyedIfNoCopy(hit);
-    if (after === null && name.endsWith(".values")) this.#writesByRemovedValueFile.set(damaged, hit);
+    if (after === null && name.endsWith(".values")) this.#writesInDeletedValueFiles.set(damaged, hit);
   }
 
   /** Returns the volume's deleted value files that contained a write of which no intact copy is left. */
   irreplaceableFiles(volume: Volume): readonly VolumeFile[] {
     const directories = new Set(volume.files().map(({ parent }) => parent));
-    return [...this.#writesByRemovedValueFile]
+    return [...this.#writesInDeletedValueFiles]
       .filter(([, writes]) => writes.some((write) => this.destroyedWrites.has(write)))
       .map(([removed]) => removed)
       .filter(({ parent, name }) => directories.has(parent) && parent.get(name) === null);
@@ -74,7 +74,9 @@ export class WriteLedger {
    * cannot be found because their keys files are damaged.
    */
   unreadableWrites(): ReadonlySet<number> {
-    const unlocated = new Map([...this.volumes].map((volume) => [volume, this.#unlocatableWritesOn(volume)]));
+    const unlocated = new Map(
+      [...this.volumes].map((volume) => [volume, this.#writesWithLostValueOffsets(volume)]),
+    );
     let left = new Set(unlocated.values().flatMap((writes) => writes));
     for (const [volume, writes] of unlocated)
       if (left.size > 0) left = left.difference(this.#intactWritesOn(volume).difference(writes));
@@ -89,9 +91,9 @@ export class WriteLedger {
 
   /** Notes that all members have intact copies again. */
   markAllVolumesRepaired(): void {
-    for (const volume of this.volumes) volume.noteRepair();
+    for (const volume of this.volumes) volume.clearDamageFlags();
     this.#damagedWritesByVolume.clear();
-    this.#writesByRemovedValueFile.clear();
+    this.#writesInDeletedValueFiles.clear();
     this.#intactKeysFileByValueFile.clear();
   }
 
@@ -99,10 +101,10 @@ export class WriteLedger {
    * Checks that a member does not destroy the last copy of an acknowledged write. Call it before the member removes,
    * truncates or replaces the file; the check runs right after that operation.
    */
-  checkLastCopyKept(volume: Volume, path: string, what: string): void {
+  checkLastCopyOfWritesKept(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
     const found = volume.files().find((each) => each.path === path);
-    const writes = found === undefined ? [] : [...findWritesByOffset(found.file).values()];
+    const writes = found === undefined ? [] : [...intactWritesByOffset(found.file).values()];
     if (writes.length === 0) return;
     this.#environment.timeline.schedule(0, () => {
       let missing = new Set(writes)
@@ -126,7 +128,7 @@ export class WriteLedger {
    * - From the next value, which a scan finds by its checksum (engine/storage/rebuild/anchor-search.ts). Both values
    *   and their records in the keys file must be intact.
    */
-  #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
+  #writesWithLostValueOffsets(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
     for (const { path, parent, name, file } of volume.files()) {
       const intact = this.#intactKeysFileByValueFile.get(file);
@@ -164,11 +166,11 @@ export class WriteLedger {
 
 export function writesStoredOn(volume: Volume): ReadonlySet<number> {
   const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
-  return new Set(files.values().flatMap(({ file }) => findWritesByOffset(file).values()));
+  return new Set(files.values().flatMap(({ file }) => intactWritesByOffset(file).values()));
 }
 
 /** Returns a map from the offset of each intact value in the file to the number of its write. */
-function findWritesByOffset(file: MemoryFile): ReadonlyMap<number, number> {
+function intactWritesByOffset(file: MemoryFile): ReadonlyMap<number, number> {
   const copies = new Map<number, number>();
   for (const { 0: text, 1: write, index } of readAsLatin1(file).matchAll(VALUE_PATTERN))
     if (text === valueOfWrite(Number(write))) copies.set(index, Number(write));

@@ -5,7 +5,7 @@
  * (obligations.ts). exposure.ts decides which combinations of faults may lose writes.
  */
 import { drainMicrotasks } from "bun:jsc";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
 import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, errorToViolation, type CheckedProperty } from "../checks/violation.ts";
@@ -25,7 +25,7 @@ import { FaultRound } from "./round.ts";
 import { ClusterSite } from "./site.ts";
 import { rollBackMajority } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
-import { injectMixedDamage } from "./mixed-damage.ts";
+import { leaveAllMembersDamagedOrLagging } from "./mixed-damage.ts";
 
 /**
  * The nominal duration of one round of faults and recovery. The number of rounds is `faultPhaseUs` divided by this
@@ -35,7 +35,7 @@ const ROUND_DURATION_US = 4_000_000;
 /** The number of quick rounds, with one damaged file each, that precede each round of mixed faults. */
 const SINGLE_FAULT_ROUND_COUNT = 2;
 /** Multiplies the number of rounds in a simulation of DNS, address and connection faults. */
-const OUTAGE_ROUND_MULTIPLIER = 2;
+const OUTAGE_ROUND_COUNT_MULTIPLIER = 2;
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS_PER_RUN = 1_000_000;
 /**
@@ -86,15 +86,15 @@ export class LifecycleRun {
     const { timeline, settings, faultCounter, fail } = this.#environment;
     let isOver = false;
     const rounds = Math.ceil(settings.faultPhaseUs / ROUND_DURATION_US);
-    void this.#runRoundsAcrossClusters(
+    void this.#runRoundsReplacingLostClusters(
       1,
       enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? 0 : rounds,
     )
-      .then(() => this.#runRoundsAcrossClusters(settings.servers, rounds))
+      .then(() => this.#runRoundsReplacingLostClusters(settings.servers, rounds))
       .finally(() => (isOver = true));
     const goesOn = (): boolean => !isOver && this.#failure === null;
     for (drainMicrotasks(); goesOn(); drainMicrotasks()) {
-      const action = defined(timeline.advanceToNextAction(), "the operator always has a timer");
+      const action = requireDefined(timeline.advanceToNextAction(), "the operator always has a timer");
       this.#eventCount += 1;
       try {
         check(
@@ -122,18 +122,18 @@ export class LifecycleRun {
   }
 
   /** Runs the rounds, and bootstraps a new cluster whenever faults have left the last one beyond repair. */
-  async #runRoundsAcrossClusters(members: number, rounds: number): Promise<void> {
+  async #runRoundsReplacingLostClusters(members: number, rounds: number): Promise<void> {
     this.#roundsLeft = rounds;
     while (this.#roundsLeft > 0 && this.#failure === null) {
       const site = new ClusterSite(this.#environment, members);
       for (const machine of [...site.machines, site.spareMachine]) machine.isDurabilityCheckEnabled = true;
-      await this.#runRounds(site).catch(this.#environment.fail);
+      await this.#runRoundsOnCluster(site).catch(this.#environment.fail);
       site.close();
       this.#currentRound = null;
     }
   }
 
-  async #runRounds(site: ClusterSite): Promise<void> {
+  async #runRoundsOnCluster(site: ClusterSite): Promise<void> {
     const { random, settings, faultCounter, recordTraceEvent, fail } = this.#environment;
     recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "an operator creates a cluster" });
     const backupFaults = BACKUP_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
@@ -159,7 +159,7 @@ export class LifecycleRun {
     clients.run().catch(fail);
     const [first, ...others] = enabledNetworkFaults(settings);
     if (first !== undefined) {
-      for (let left = OUTAGE_ROUND_MULTIPLIER * this.#roundsLeft; left > 0; left--)
+      for (let left = OUTAGE_ROUND_COUNT_MULTIPLIER * this.#roundsLeft; left > 0; left--)
         await runOutageRound(site, clients, [first, ...others]);
       this.#roundsLeft = 0;
       return;
@@ -175,15 +175,15 @@ export class LifecycleRun {
       if (happens("repeatedRestore", 0.1)) await restoreSiteFromBackup(site);
       if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
       if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
-      if (happens("mixedDamage", 0.2)) await injectMixedDamage(site, clients);
-      const isHealthy = await this.#runRound(site, clients);
+      if (happens("mixedDamage", 0.2)) await leaveAllMembersDamagedOrLagging(site, clients);
+      const isHealthy = await this.#runSingleThenMixedFaultRounds(site, clients);
       faultCounter.increment(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;
     }
   }
 
   /** Runs a few single-fault rounds and one round of mixed faults. Resolves to whether the cluster has recovered. */
-  async #runRound(site: ClusterSite, clients: Clients): Promise<boolean> {
+  async #runSingleThenMixedFaultRounds(site: ClusterSite, clients: Clients): Promise<boolean> {
     for (let left = site.machines.length > 1 ? SINGLE_FAULT_ROUND_COUNT : 0; left > 0; left--) {
       this.#currentRound = new FaultRound(site, clients);
       if (!(await this.#currentRound.runSingleFault())) return false;

@@ -4,7 +4,7 @@ import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
-import type { ServerOptions, MemberOptions } from "../../server/options.ts";
+import type { ServerOptions, ServerOptionsWithoutId } from "../../server/options.ts";
 import type { AutoJoinSettings } from "../../server/lifecycle/model/platform.ts";
 import type { ServingMember } from "../../server/server.ts";
 import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
@@ -14,7 +14,7 @@ import { withPortReopenCheck } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { WriteLedger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
-import { PEER_PORT, simulatedOptions } from "../world/rpc/system.ts";
+import { PEER_PORT, simulatedServerOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { MemberCreationMethod, Intent } from "../../server/lifecycle/model/intent.ts";
 
@@ -40,7 +40,7 @@ export interface MachineFlags {
 }
 
 interface MemberProcess {
-  readonly clock: SimProcess;
+  readonly simProcess: SimProcess;
   readonly stopController: AbortController;
   readonly exited: PromiseWithResolvers<void>;
   server: ServingMember | null;
@@ -102,7 +102,7 @@ export class SimMachine {
     if (this.#process !== null || this.isStartBlocked) return;
     const clock = new SimProcess(this.#network.environment.timeline, 1, () => {});
     const member: MemberProcess = {
-      clock,
+      simProcess: clock,
       stopController: new AbortController(),
       exited: Promise.withResolvers(),
       server: null,
@@ -128,7 +128,7 @@ export class SimMachine {
     this.#trace("is asked to stop");
     member.stopController.abort();
     member.server?.stop().catch((error: unknown) => this.#handleExit(member, error));
-    member.clock.setTimer(graceMs, () => this.kill());
+    member.simProcess.setTimer(graceMs, () => this.kill());
     await member.exited.promise;
   }
 
@@ -141,11 +141,11 @@ export class SimMachine {
 
   /** Sends SIGSTOP. */
   pause(): void {
-    this.#process?.clock.pause();
+    this.#process?.simProcess.pause();
   }
 
   resume(): void {
-    this.#process?.clock.resume();
+    this.#process?.simProcess.resume();
   }
 
   losePower(): void {
@@ -174,9 +174,9 @@ export class SimMachine {
     this.#process = null;
     if (this.#restartsOnExit) this.onExit();
     if (member.server !== null && this.isDurabilityCheckEnabled) this.#checkSyncedEndFile();
-    member.clock.kill();
+    member.simProcess.kill();
     this.drive.disk.killAllProcesses();
-    this.#network.onProcessEnded(member.clock);
+    this.#network.onProcessEnded(member.simProcess);
     member.exited.resolve();
     timeline.schedule(
       error instanceof NeedsRebuildError ? REBUILD_RESTART_DELAY_US : RESTART_DELAY_US,
@@ -194,14 +194,20 @@ export class SimMachine {
       .catch(this.#network.environment.fail);
   }
 
-  #buildMemberOptions({ clock, stopController }: MemberProcess): MemberOptions {
+  #buildMemberOptions({ simProcess, stopController }: MemberProcess): ServerOptionsWithoutId {
     const { host, flags, drive } = this;
     const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PEER_PORT, isTls: false }]);
     const storage = {
-      createFileSystem: () => drive.createFileSystem(host, clock),
+      createFileSystem: () => drive.createFileSystem(host, simProcess),
       freeBytes: () => drive.disk.freeBytes,
     };
-    const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls, this.onLog);
+    const simulated = simulatedServerOptions(
+      this.#network,
+      { host, clock: simProcess },
+      storage,
+      urls,
+      this.onLog,
+    );
     const system = { ...simulated.system, ...this.systemOverrides };
     const createEngine: typeof system.createEngine = (parts) => {
       if (this.isDurabilityCheckEnabled)
@@ -216,7 +222,7 @@ export class SimMachine {
       stateDirectory: DATA_DIRECTORY,
       contactAddresses: flags.initialCluster.filter((address) => address !== this.address),
       publishedAttributes: { name: host, clientUrls: [`http://${this.address}`] },
-      intent: startupIntentFromFlags(flags, this.address, clock),
+      intent: startupIntentFromFlags(flags, this.address, simProcess),
       secretPath: flags.secret ?? null,
       hasRestoreFlag: Boolean(flags.restore),
       hasEtcdFlags: true,
@@ -238,7 +244,7 @@ function startupIntentFromFlags(flags: MachineFlags, address: string, clock: Sim
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
   const id = Math.max(0, flags.initialCluster.indexOf(address));
   const creations: Readonly<Record<MachineFlags["initialClusterState"], MemberCreationMethod>> = {
-    new: { kind: "bootstrap", id, members, origin, flagsThatMustMatch: "flags" },
+    new: { kind: "bootstrap", id, members, origin, flagNamesForMismatchError: "flags" },
     existing: { kind: "added" },
     rejoin: { kind: "lost" },
   };
@@ -247,7 +253,7 @@ function startupIntentFromFlags(flags: MachineFlags, address: string, clock: Sim
     id: null,
     ownAddresses: [address],
     creationMethod: creations[flags.initialClusterState],
-    rejoinsIfListed: flags.autoRejoin,
+    rejoinsIfListedByCluster: flags.autoRejoin,
     forceNewCluster: flags.forceNewCluster ? { revisionBump: 0 } : null,
   };
 }
@@ -262,7 +268,7 @@ function configFromSettings({ snapshot, history }: SimulationSettings): Config {
     tracksUsageStatistics: false,
     // Disable the warnings about slow operations. They depend on real time and are written to the simulated disk, so
     // runs would not be deterministic.
-    slowLogThresholds: { callMs: Infinity, applyMs: Infinity },
+    slowCallThresholds: { callMs: Infinity, applyMs: Infinity },
     history: { ...config.history, revisions: Math.max(30, history.revisions) },
     snapshot: { ...config.snapshot, entries, keepEntries: snapshot.keepEntries },
   };

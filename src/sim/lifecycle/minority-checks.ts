@@ -13,10 +13,10 @@ import type { ClusterSite } from "./site.ts";
  */
 const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;
-const SECOND_CLUSTER_TIMEOUT_MS = 20_000;
+const TIME_TO_DETECT_SECOND_CLUSTER_MS = 20_000;
 
 /** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
-export async function checkDuringFaults(context: FaultContext): Promise<void> {
+export async function checkWritableAndNoSecondCluster(context: FaultContext): Promise<void> {
   const { site, faultImpact, clients } = context;
   if (faultImpact.isMajorityDisturbed) return;
   for (const machine of site.machines) {
@@ -64,7 +64,7 @@ async function checkNoSecondCluster(
   if (!machine.flags.autoRejoin) return checkSecondClusterReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.expectedClusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
-  check("One cluster", await site.pollUntil(hasNoOther, SECOND_CLUSTER_TIMEOUT_MS), () => {
+  check("One cluster", await site.pollUntil(hasNoOther, TIME_TO_DETECT_SECOND_CLUSTER_MS), () => {
     return `${machine.host} serves a second cluster beside the running one`;
   });
 }
@@ -76,7 +76,7 @@ async function checkSecondClusterReported(site: ClusterSite, machine: SimMachine
     if (status === null || ["", site.expectedClusterId].includes(status.clusterId)) return true;
     return incidentWarnings(status, NO_CONNECTION_FLAGS).some(([kind]) => kind === "otherCluster");
   };
-  check("Green means proven", await site.pollUntil(isTruthful, SECOND_CLUSTER_TIMEOUT_MS), () => {
+  check("Green means proven", await site.pollUntil(isTruthful, TIME_TO_DETECT_SECOND_CLUSTER_MS), () => {
     return `check passes at ${machine.host}, which serves a second cluster`;
   });
 }

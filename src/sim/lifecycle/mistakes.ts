@@ -36,7 +36,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * Starts the member with its volume unmounted. The undo mounts the volume, either while the member runs or before its
    * next start.
    */
-  missingVolume: unlessVolumeHasFault(async (context, machine) => {
+  missingVolume: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, random, faultImpact } = context;
     const [own, mountPoint] = [machine.drive.volume, new Volume()];
     await restartWithVolume(context, machine, mountPoint);
@@ -46,33 +46,33 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
       if (mayRejoin && site.machines.length > 1)
         faultImpact.addEffects(machine, "impaired", "formerIncarnation");
       machine.drive.mount(own);
-      site.writeLedger.discardVolume(mountPoint);
+      site.ledgerOfWrites.discardVolume(mountPoint);
       machine.start();
     };
   }),
 
   /** Replaces the volume by an empty one. The undo restarts the member with --rejoin, which stays set. */
-  emptiedVolume: unlessVolumeHasFault(async (context, machine) => {
+  emptiedVolume: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, faultImpact } = context;
     if (site.machines.length === 1) return null;
     faultImpact.addEffects(machine, "impaired");
-    site.writeLedger.discardVolume(await restartWithVolume(context, machine, new Volume()));
+    site.ledgerOfWrites.discardVolume(await restartWithVolume(context, machine, new Volume()));
     return async () => {
       if (await site.isVoting(machine)) return;
       machine.flags.initialClusterState = "rejoin";
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
-      site.writeLedger.discardVolume(await restartWithVolume(context, machine, new Volume()));
+      site.ledgerOfWrites.discardVolume(await restartWithVolume(context, machine, new Volume()));
     };
   }),
 
-  olderCopy: unlessVolumeHasFault(async (context, machine) => {
+  olderCopy: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, faultImpact, volumeCopiesBeforeRound } = context;
     const backup = volumeCopiesBeforeRound.get(machine);
     if (backup === undefined || faultImpact.isMajorityDisturbed) return null;
     await stopOrKill(context, machine);
     await site.sleep(VOLUME_ROLLBACK_DOWNTIME_MS);
     faultImpact.addEffects(machine, "impaired", "rolledBack");
-    site.writeLedger.discardVolume(await restartWithVolume(context, machine, backup.copy()));
+    site.ledgerOfWrites.discardVolume(await restartWithVolume(context, machine, backup.copy()));
     return () => {};
   }),
 
@@ -80,7 +80,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * Starts a clone of the member at another address, while the original is running or stopped. `FaultRound` kills the clone
    * after the cluster has recovered.
    */
-  clonedVolume: unlessVolumeHasFault(async (context, machine) => {
+  clonedVolume: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, random, faultImpact, machinesWithVolumeFault } = context;
     const { spareMachine } = site;
     if (
@@ -95,7 +95,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     // a new address, so each of the two misses the writes that the other acknowledged.
     faultImpact.addEffects(machine, "impaired", "rolledBack");
     spareMachine.drive.mount(machine.drive.volume.copy());
-    site.writeLedger.volumes.delete(spareMachine.drive.volume);
+    site.ledgerOfWrites.volumes.delete(spareMachine.drive.volume);
     spareMachine.flags = { ...machine.flags };
     spareMachine.start();
     return () => machine.start();
@@ -105,7 +105,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
    * Swaps the volumes of two members. With etcd's flags a member's identity comes from its files, so the two in effect
    * swap addresses.
    */
-  swappedVolumes: unlessVolumeHasFault(async (context, machine) => {
+  swappedVolumes: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, random, faultImpact, machinesWithVolumeFault } = context;
     const other = random.pick(site.machines);
     if (machinesWithVolumeFault.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster)
@@ -154,7 +154,7 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
   return () => void (machine.drive.onOperation = () => {});
 }
 
-function unlessVolumeHasFault(fault: FaultInjector): FaultInjector {
+function withOneVolumeFaultPerMachine(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     const { machinesWithVolumeFault } = context;
     if (machinesWithVolumeFault.has(machine)) return null;

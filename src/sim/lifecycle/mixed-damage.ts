@@ -13,7 +13,7 @@ import { RECORD_TERMINATOR } from "../../engine/storage/log/log-record.ts";
 const WRITE_SETTLE_TIME_MS = 1000;
 
 /** Resolves when the cluster is healthy again. Rejects with Violation. */
-export async function injectMixedDamage(site: ClusterSite, clients: Clients): Promise<void> {
+export async function leaveAllMembersDamagedOrLagging(site: ClusterSite, clients: Clients): Promise<void> {
   const { machines } = site;
   const { random, faultCounter } = site.environment;
   if (machines.length < 3) return;
@@ -24,7 +24,7 @@ export async function injectMixedDamage(site: ClusterSite, clients: Clients): Pr
   for (const machine of behind) machine.kill();
   for (let left = random.int(2, 8); left > 0; left--)
     await site.requireEventually(`${complete.host} accepts a write`, () => clients.put(complete));
-  clients.areWriting = false;
+  clients.shouldWrite = false;
   await site.sleep(WRITE_SETTLE_TIME_MS);
   for (const machine of machines) machine.kill();
   faultCounter.increment("mixedDamage");
@@ -36,8 +36,8 @@ export async function injectMixedDamage(site: ClusterSite, clients: Clients): Pr
     await site.sleep(random.pick([0, 3000]));
   }
   await requireAllWritesServed(site, clients);
-  site.writeLedger.markAllVolumesRepaired();
-  clients.areWriting = true;
+  site.ledgerOfWrites.markAllVolumesRepaired();
+  clients.shouldWrite = true;
 }
 
 export function destroyStateFile(site: ClusterSite, { host, drive: { volume } }: SimMachine): void {
@@ -54,6 +54,6 @@ export function truncateLastLogFile(site: ClusterSite, { host, drive: { volume }
   // Cut at a record boundary, because `WriteLedger` would count the value in a partial record as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(RECORD_TERMINATOR) + 1;
   site.traceOperatorAction(`the disk of ${host} cuts off ${found.path} at ${size}`);
-  site.writeLedger.damageFile(volume, found, () => found.file.truncate(size));
+  site.ledgerOfWrites.applyAndRecordDamage(volume, found, () => found.file.truncate(size));
   volume.sync();
 }

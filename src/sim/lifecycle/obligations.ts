@@ -81,7 +81,7 @@ export class ExpectedDurableState {
     if (identity === null || end === undefined || this.isSyncedEndFileDamaged) return;
     const { directory } = serverPaths(stateDirectory, identity.serverId);
     const mark = await readSyncedEnd(fs, directory, { identity }).catch(nullIfRaftKvError);
-    if (mark?.coversAllAcks !== true) return;
+    if (mark?.coversAllAckedEntries !== true) return;
     check("Nothing is forgotten", !isLessUpToDate(mark, end), () => {
       return `${host} takes ${describePosition(mark)} for the exact end of its log, but has acknowledged ${describePosition(end)}`;
     });
@@ -92,7 +92,7 @@ export class ExpectedDurableState {
    * completed, and until its removal begins.
    */
   async #trackPersist(changes: PendingDiskWrites, persist: Storage["persist"]): Promise<void> {
-    const log = changes.writes.reduce(logAfterWrite, this.#durablePositions);
+    const log = changes.writes.reduce(positionsAfterLogWrite, this.#durablePositions);
     this.#durablePositions = this.#durablePositions.filter((position) => log.includes(position));
     await persist(changes);
     this.#durablePositions = log;
@@ -129,7 +129,7 @@ export class ExpectedDurableState {
   }
 }
 
-function logAfterWrite(log: readonly LogPosition[], write: LogWrite): readonly LogPosition[] {
+function positionsAfterLogWrite(log: readonly LogPosition[], write: LogWrite): readonly LogPosition[] {
   switch (write.kind) {
     case "append":
       return [...log, ...write.entries];

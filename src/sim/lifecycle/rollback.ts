@@ -25,29 +25,29 @@ export async function rollBackMajority(
   clients: Clients,
   whileForked?: () => Promise<unknown>,
 ): Promise<void> {
-  const { machines, writeLedger, environment } = site;
+  const { machines, ledgerOfWrites, environment } = site;
   const { random } = environment;
   // Skip clusters with --force-new-cluster still set: the flag would apply to the emptied volume of a rejoining member.
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
-  const kept = [...writeLedger.acknowledgedWrites];
+  const kept = [...ledgerOfWrites.acknowledgedWrites];
   const copies = await copyVolumes(site, rolledBack);
-  await addRandomTermsAndWrites(site, clients, machines);
+  await runRandomWritesAndElections(site, clients, machines);
   site.traceOperatorAction(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
   environment.faultCounter.increment("rolledBackMajority");
-  const lost = writeLedger.acknowledgedWrites.slice(kept.length);
+  const lost = ledgerOfWrites.acknowledgedWrites.slice(kept.length);
   await abandonCluster(site, kept);
   const evidence = new Map(
     witnesses.map((machine) => [machine, writesStoredOn(machine.drive.volume).intersection(new Set(lost))]),
   );
   for (const [machine, copy] of copies) {
-    writeLedger.volumes.delete(machine.drive.volume);
+    ledgerOfWrites.volumes.delete(machine.drive.volume);
     machine.drive.mount(copy);
     machine.start();
   }
   for (const machine of rolledBack) await site.learnClusterIdFrom(machine);
-  await addRandomTermsAndWrites(site, clients, rolledBack);
+  await runRandomWritesAndElections(site, clients, rolledBack);
 
   if (random.chance(0.5))
     await checkNoElection(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
@@ -114,7 +114,7 @@ export async function restoreVolumes(
  * Adds a random number of terms and writes. It runs before and after a rollback, so that either of the diverged logs
  * may be longer or have the higher term.
  */
-async function addRandomTermsAndWrites(
+async function runRandomWritesAndElections(
   site: ClusterSite,
   clients: Clients,
   machines: readonly SimMachine[],

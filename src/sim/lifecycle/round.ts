@@ -8,7 +8,11 @@ import { stopOrKill, type FaultContext, type UndoFault } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
 import { interruptStart, OPERATOR_MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
 import type { ClusterSite } from "./site.ts";
-import { checkDuringFaults, checkDiskReserveReleased, checkStableLeader } from "./minority-checks.ts";
+import {
+  checkWritableAndNoSecondCluster,
+  checkDiskReserveReleased,
+  checkStableLeader,
+} from "./minority-checks.ts";
 
 const FAULT_INJECTORS = { ...DISK_FAULT_ACTIONS, ...OPERATOR_MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
 /** These faults expose bugs mostly in combination with others, so they are injected three times as often. */
@@ -36,9 +40,9 @@ const REPAIRABLE_FAULTS = [
  */
 const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long to wait for recovery after faults so severe that the cluster need not recover. */
-const OPTIONAL_RECOVERY_TIMEOUT_MS = 10_000;
+const BEST_EFFORT_RECOVERY_WAIT_MS = 10_000;
 /** The delay between stopping or starting two members: enough for an election and a few calls. */
-const DELAY_BETWEEN_MEMBERS_MS = 2000;
+const DELAY_BETWEEN_STOPS_OR_STARTS_MS = 2000;
 
 export class FaultRound {
   readonly faultImpact: FaultImpact;
@@ -78,7 +82,7 @@ export class FaultRound {
       await this.#sleepAfterFault();
       if (random.chance(0.15)) await this.#undoRandomFault();
     }
-    await checkDuringFaults(this.#context);
+    await checkWritableAndNoSecondCluster(this.#context);
     // If the victim's volume was rolled back, make a restart of all members less likely. The two together may
     // legitimately lose writes, and most checks are then disabled.
     if (random.chance(this.faultImpact.hasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
@@ -88,7 +92,7 @@ export class FaultRound {
       await this.#startOneByOne(random.chance(0.7) ? order : random.shuffle(order));
     }
     while (this.#undoActions.length > 0) await this.#undoRandomFault();
-    const isHealthy = await this.#recover();
+    const isHealthy = await this.#tryRecoverCluster();
     await checkStableLeader(this.#context, before);
     return isHealthy;
   }
@@ -102,7 +106,7 @@ export class FaultRound {
     const before = startupCorruptionErrors.length;
     await this.#inject(kind, this.#victim);
     while (this.#undoActions.length > 0) await this.#undoRandomFault();
-    const isHealthy = await this.#recover();
+    const isHealthy = await this.#tryRecoverCluster();
     // Require that no start failed on corrupt files. Otherwise a faulty rebuild would go unnoticed, because the next
     // start recovers by rejoining.
     check("Damage is repaired", startupCorruptionErrors.length === before, () => {
@@ -146,15 +150,15 @@ export class FaultRound {
   async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
     const order = others.toSpliced(others.length >> 1, 0, this.#victim);
-    this.#clients.areWriting = true;
+    this.#clients.shouldWrite = true;
     for (const [at, machine] of order.entries()) {
       this.faultImpact.addEffects(machine);
       machine.isStartBlocked = true;
       await stopOrKill(this.#context, machine);
       if (2 * (at + 1) < this.#site.machines.length)
-        await this.#site.sleep(this.#context.random.pick([300, DELAY_BETWEEN_MEMBERS_MS]));
+        await this.#site.sleep(this.#context.random.pick([300, DELAY_BETWEEN_STOPS_OR_STARTS_MS]));
     }
-    this.#clients.areWriting = false;
+    this.#clients.shouldWrite = false;
     return order;
   }
 
@@ -163,7 +167,7 @@ export class FaultRound {
     for (const machine of order) {
       machine.isStartBlocked = false;
       machine.start();
-      await this.#site.sleep(DELAY_BETWEEN_MEMBERS_MS);
+      await this.#site.sleep(DELAY_BETWEEN_STOPS_OR_STARTS_MS);
     }
   }
 
@@ -176,15 +180,15 @@ export class FaultRound {
   async #sleepAfterFault(): Promise<void> {
     const { random } = this.#context;
     const pauseMs = random.pick(PAUSE_CHOICES_MS);
-    this.#clients.areWriting = random.chance(pauseMs > 5000 ? 0.3 : 0.9);
+    this.#clients.shouldWrite = random.chance(pauseMs > 5000 ? 0.3 : 0.9);
     await this.#site.sleep(pauseMs);
   }
 
-  async #recover(): Promise<boolean> {
+  async #tryRecoverCluster(): Promise<boolean> {
     const [site, { faultImpact }] = [this.#site, this];
-    this.#clients.areWriting = false;
+    this.#clients.shouldWrite = false;
     for (const machine of site.machines) machine.start();
-    if (!this.#clusterMayStayDown) await checkDiskReserveReleased(this.#context);
+    if (!this.#isClusterAllowedToStayDown) await checkDiskReserveReleased(this.#context);
     for (const { drive } of site.machines) drive.disk.capacityBytes = Infinity;
     if (!(await this.#awaitAllServing())) return false;
     if (!faultImpact.mayLoseWrites)
@@ -202,14 +206,14 @@ export class FaultRound {
       machine.start();
     }
     if (!(await this.#awaitAllServing())) return false;
-    const hasAllValues = site.writeLedger.unreadableWrites().size === 0;
-    site.writeLedger.markAllVolumesRepaired();
-    this.#clients.areWriting = true;
+    const hasAllValues = site.ledgerOfWrites.unreadableWrites().size === 0;
+    site.ledgerOfWrites.markAllVolumesRepaired();
+    this.#clients.shouldWrite = true;
     return !faultImpact.mayLoseWrites && hasAllValues;
   }
 
-  get #clusterMayStayDown(): boolean {
-    return this.faultImpact.clusterMayStayDown || this.faultImpact.mayLoseWrites;
+  get #isClusterAllowedToStayDown(): boolean {
+    return this.faultImpact.isClusterAllowedToStayDown || this.faultImpact.mayLoseWrites;
   }
 
   /**
@@ -218,13 +222,13 @@ export class FaultRound {
    */
   async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
-    if (site.writeLedger.destroyedWrites.size > 0) await recreateLostValueFiles(site);
+    if (site.ledgerOfWrites.destroyedWrites.size > 0) await recreateLostValueFiles(site);
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
         (await site.isVoting(machine)) && (await clients.verifyAllWrites(machine)) && clients.put(machine);
-      if (!this.#clusterMayStayDown)
+      if (!this.#isClusterAllowedToStayDown)
         await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
-      else if (!(await site.pollUntil(serves, OPTIONAL_RECOVERY_TIMEOUT_MS))) return false;
+      else if (!(await site.pollUntil(serves, BEST_EFFORT_RECOVERY_WAIT_MS))) return false;
     }
     return true;
   }

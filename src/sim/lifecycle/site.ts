@@ -37,7 +37,7 @@ const RECOVERY_TIMEOUT_MS = 90_000;
 export class ClusterSite {
   readonly environment: SimEnvironment;
   readonly network: RpcNetwork;
-  readonly writeLedger: WriteLedger;
+  readonly ledgerOfWrites: WriteLedger;
   readonly machines: readonly [SimMachine, ...SimMachine[]];
   /** A machine outside the cluster, for example to start a clone of a member. */
   readonly spareMachine: SimMachine;
@@ -57,9 +57,9 @@ export class ClusterSite {
     this.network =
       neighbour?.network ??
       new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.isolatedHosts.has(host)));
-    this.writeLedger = new WriteLedger(environment);
+    this.ledgerOfWrites = new WriteLedger(environment);
     const machine = (host: string): SimMachine =>
-      new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.writeLedger);
+      new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.ledgerOfWrites);
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spareMachine = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});

@@ -48,18 +48,18 @@ export class Volume {
 
   notePowerCut(): void {
     this.expectedDurableState.hasLostPower = true;
-    this.#tolerateUndetectableLoss();
+    this.#tolerateLogLossIfUndetectable();
   }
 
   /** Records that a fault has damaged a file. Call it after the file has been changed. */
   noteDamage({ path }: VolumeFile): void {
     this.expectedDurableState.isLogDamaged ||= LOG_PATH_PATTERN.test(path);
     this.expectedDurableState.isSyncedEndFileDamaged ||= SYNCED_END_PATH_PATTERN.test(path);
-    this.#tolerateUndetectableLoss();
+    this.#tolerateLogLossIfUndetectable();
   }
 
   /** Clears the damage flags, once the member has restarted and repaired its files. */
-  noteRepair(): void {
+  clearDamageFlags(): void {
     this.expectedDurableState.isLogDamaged = false;
     this.expectedDurableState.isSyncedEndFileDamaged = false;
   }
@@ -68,7 +68,7 @@ export class Volume {
    * Allows the member to start without some log entries if it cannot detect their loss. The `synced-end` file records
    * the last synced entry. After a power cut, damage beyond that entry looks like an ordinary torn write.
    */
-  #tolerateUndetectableLoss(): void {
+  #tolerateLogLossIfUndetectable(): void {
     if (!this.expectedDurableState.isLogDamaged || !this.expectedDurableState.hasLostPower) return;
     const mark = this.files().find(({ path }) => SYNCED_END_PATH_PATTERN.test(path));
     const { index = 0 }: { index?: number } = JSON.parse(firstRecordOf(mark?.file.read() ?? null) ?? "{}");

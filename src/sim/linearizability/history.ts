@@ -35,7 +35,7 @@ export interface Invocation {
   readonly invokedAt: number;
 }
 
-export interface Put extends Invocation {
+export interface PutOrDelete extends Invocation {
   readonly kind: "put";
   /** The written value; null for a delete. */
   readonly value: Value;
@@ -55,7 +55,7 @@ export interface CompareAndSwap extends Invocation {
   readonly outcome: ObservedCasOutcome;
 }
 
-export type HistoryOperation = Put | Get | CompareAndSwap;
+export type HistoryOperation = PutOrDelete | Get | CompareAndSwap;
 
 /**
  * Records operations as they are invoked. Until its outcome is recorded, a write counts as "unknown" and a get as
@@ -71,7 +71,7 @@ export class OperationHistory {
 
   /** Records the invocation of a put. Returns a function to call once with its outcome. */
   beginPut(invocation: Invocation, value: Value): (outcome: ObservedPutOutcome) => void {
-    const put: Put = { ...invocation, kind: "put", value, outcome: { kind: "unknown" } };
+    const put: PutOrDelete = { ...invocation, kind: "put", value, outcome: { kind: "unknown" } };
     return this.#recordInvocation(put, (outcome) => ({ ...put, outcome }));
   }
 

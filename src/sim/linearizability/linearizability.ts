@@ -16,7 +16,7 @@
  */
 import { completedAt, describeOperation, describeValue, type HistoryOperation } from "./history.ts";
 import { searchLinearization, type DeadEnd } from "./linearization-search.ts";
-import { StepBudget } from "./pending-accesses.ts";
+import { SearchBudget } from "./pending-accesses.ts";
 import { buildRegister, type RegisterAccess } from "./register-access.ts";
 
 export type Verdict =
@@ -47,7 +47,7 @@ export function checkLinearizability(
   const { maxSteps = DEFAULT_MAX_STEPS } = options;
   let verdict: Verdict = { kind: "linearizable" };
   for (const [key, ofKey] of Map.groupBy(operations, (operation) => operation.key)) {
-    const result = searchLinearization(buildRegister(ofKey), new StepBudget(maxSteps));
+    const result = searchLinearization(buildRegister(ofKey), new SearchBudget(maxSteps));
     if (result.kind === "impossible") {
       return { kind: "violation", key, explanation: explainViolation(key, ofKey, result.deadEnd, maxSteps) };
     }
@@ -61,7 +61,7 @@ export function checkLinearizability(
 const MAX_LISTED_OPERATIONS = 12;
 
 /** The shortest prefix of a history that is not linearizable. */
-interface ViolatingPrefix {
+interface NonLinearizableHistoryPrefix {
   readonly operations: readonly HistoryOperation[];
   readonly endTime: number;
   readonly deadEnd: DeadEnd;
@@ -79,7 +79,7 @@ function explainViolation(
   const last = beginning.operations.filter((operation) => completedAt(operation) === beginning.endTime);
   const blocked = remainingAccesses
     .filter(({ mustLinearize }) => mustLinearize)
-    .toSorted((a, b) => a.latestEffectTime - b.latestEffectTime);
+    .toSorted((a, b) => a.latestPossibleEffectTime - b.latestPossibleEffectTime);
   const holds = currentValue === null ? "one that no operation needs" : describeValue(currentValue.value);
   return [
     `key ${JSON.stringify(key)} is linearizable until ${last.length === 1 ? "this completes" : "these complete"}:`,
@@ -103,17 +103,21 @@ function shortestViolation(
   operations: readonly HistoryOperation[],
   deadEnd: DeadEnd,
   maxSteps: number,
-): ViolatingPrefix {
+): NonLinearizableHistoryPrefix {
   const times = operations.map(completedAt).filter((at) => at !== null);
   const completions = [...new Set(times)].toSorted((a, b) => a - b);
   let [low, high] = [0, completions.length - 1];
-  let shortest: ViolatingPrefix = { operations, endTime: completions[high] ?? Infinity, deadEnd };
+  let shortest: NonLinearizableHistoryPrefix = {
+    operations,
+    endTime: completions[high] ?? Infinity,
+    deadEnd,
+  };
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
     const until = completions[middle] ?? Infinity;
     const begun = operations.filter(({ invokedAt }) => invokedAt <= until);
     const beginning = begun.map((operation) => operationAsOf(operation, until));
-    const result = searchLinearization(buildRegister(beginning), new StepBudget(maxSteps));
+    const result = searchLinearization(buildRegister(beginning), new SearchBudget(maxSteps));
     if (result.kind === "impossible") {
       shortest = { operations: beginning, endTime: until, deadEnd: result.deadEnd };
       high = middle;
@@ -140,9 +144,9 @@ function explainWhyBlocked(
   [first]: readonly RegisterAccess[],
   { currentValue, remainingAccesses }: DeadEnd,
 ): string {
-  const { operation, earliestEffectTime, valueRead } = access;
+  const { operation, earliestPossibleEffectTime, valueRead } = access;
   const what = describeOperation(operation);
-  if (first !== undefined && first.latestEffectTime < earliestEffectTime) {
+  if (first !== undefined && first.latestPossibleEffectTime < earliestPossibleEffectTime) {
     return `${what}: comes after ${describeOperation(first.operation)}`;
   }
   if (valueRead !== null && valueRead !== currentValue) {

@@ -16,9 +16,9 @@
  * no compare-and-swaps, a wrong branch fails at once, and a check takes polynomial time however many writes have an
  * unknown outcome.
  *
- * Only a violation among many concurrent writes of repeated values can take long. StepBudget limits that.
+ * Only a violation among many concurrent writes of repeated values can take long. SearchBudget limits that.
  */
-import { PendingAccesses, type StepBudget } from "./pending-accesses.ts";
+import { UnlinearizedAccesses, type SearchBudget } from "./pending-accesses.ts";
 import type { RegisterAccess, Register, RegisterValue } from "./register-access.ts";
 
 export type SearchResult =
@@ -55,14 +55,14 @@ interface PartialLinearization {
   readonly linearized: readonly RegisterAccess[];
   readonly currentValue: RegisterValue | null;
   /** The number of completed operations that this partial linearization lacks. */
-  readonly remainingRequiredCount: number;
+  readonly mustLinearizeCount: number;
 }
 
 /**
  * Searches for a linearization of the operations on one key. Each `Register` can be searched only once, because the
  * search mutates the counters in its values.
  */
-export function searchLinearization(register: Register, budget: StepBudget): SearchResult {
+export function searchLinearization(register: Register, budget: SearchBudget): SearchResult {
   const unplaced = findUnsatisfiableReads(register);
   if (unplaced.length === 0) return new LinearizationSearch(register, budget).run();
   return {
@@ -74,18 +74,22 @@ export function searchLinearization(register: Register, budget: StepBudget): Sea
 /** Returns the reads that completed before any write of their value was invoked. No linearization can contain them. */
 function findUnsatisfiableReads({ accesses, initialValue }: Register): readonly RegisterAccess[] {
   const firstSetAt = new Map<RegisterValue, number>([[initialValue, -Infinity]]);
-  for (const { valueWritten, earliestEffectTime } of accesses) {
+  for (const { valueWritten, earliestPossibleEffectTime } of accesses) {
     if (valueWritten !== null && !firstSetAt.has(valueWritten))
-      firstSetAt.set(valueWritten, earliestEffectTime);
+      firstSetAt.set(valueWritten, earliestPossibleEffectTime);
   }
-  return accesses.filter(({ valueRead, latestEffectTime, mustLinearize }) => {
-    return mustLinearize && valueRead !== null && latestEffectTime < (firstSetAt.get(valueRead) ?? Infinity);
+  return accesses.filter(({ valueRead, latestPossibleEffectTime, mustLinearize }) => {
+    return (
+      mustLinearize &&
+      valueRead !== null &&
+      latestPossibleEffectTime < (firstSetAt.get(valueRead) ?? Infinity)
+    );
   });
 }
 
 class LinearizationSearch {
-  readonly #pendingAccesses: PendingAccesses;
-  readonly #budget: StepBudget;
+  readonly #unlinearizedAccesses: UnlinearizedAccesses;
+  readonly #searchBudget: SearchBudget;
   readonly #visitedStates: VisitedStates;
   readonly #backtrackPoints: BacktrackPoint[] = [];
   /** The register's current value; null if no remaining access needs it, so that a write comes next. */
@@ -94,31 +98,31 @@ class LinearizationSearch {
   #bestPartialLinearization: PartialLinearization = {
     linearized: [],
     currentValue: null,
-    remainingRequiredCount: Infinity,
+    mustLinearizeCount: Infinity,
   };
 
-  constructor({ accesses, initialValue }: Register, budget: StepBudget) {
+  constructor({ accesses, initialValue }: Register, budget: SearchBudget) {
     this.#accesses = accesses;
-    this.#pendingAccesses = new PendingAccesses(accesses, budget);
-    this.#budget = budget;
+    this.#unlinearizedAccesses = new UnlinearizedAccesses(accesses, budget);
+    this.#searchBudget = budget;
     this.#visitedStates = new VisitedStates(budget);
     this.#setValueAndLinearizeReads(initialValue);
   }
 
   run(): SearchResult {
-    while (this.#pendingAccesses.remainingRequiredCount > 0) {
-      if (this.#budget.isExhausted) return { kind: "outOfBudget" };
-      if (!this.#tryNextMove() && !this.#backtrack()) return this.#failureResult();
+    while (this.#unlinearizedAccesses.mustLinearizeCount > 0) {
+      if (this.#searchBudget.isExhausted) return { kind: "outOfBudget" };
+      if (!this.#tryExtendLinearization() && !this.#backtrack()) return this.#failureResult();
     }
     return { kind: "ordered" };
   }
 
   /** Makes the next move. Returns false if there is none, or if this state was visited before. */
-  #tryNextMove(): boolean {
+  #tryExtendLinearization(): boolean {
     const currentValue = this.#currentValue;
     if (currentValue !== null) return this.#tryFirstMove(this.#movesFrom(currentValue));
     const writes = this.#candidateWrites();
-    return writes.some((write) => this.#linearizeWithDependents(write)) || this.#tryFirstMove(writes);
+    return writes.some((write) => this.#tryLinearizeWriteAndItsReaders(write)) || this.#tryFirstMove(writes);
   }
 
   #tryFirstMove(moves: readonly SearchMove[]): boolean {
@@ -128,9 +132,9 @@ class LinearizationSearch {
       return false;
     }
     if (moves.length > 1) {
-      if (!this.#visitedStates.addIfUnexplored(this.#pendingAccesses, this.#currentValue)) return false;
+      if (!this.#visitedStates.addIfUnexplored(this.#unlinearizedAccesses, this.#currentValue)) return false;
       this.#backtrackPoints.push({
-        linearizedCount: this.#pendingAccesses.linearizedCount,
+        linearizedCount: this.#unlinearizedAccesses.linearizedCount,
         currentValue: this.#currentValue,
         moves,
         triedMoveCount: 1,
@@ -161,9 +165,9 @@ class LinearizationSearch {
 
   #applyMove(move: SearchMove): void {
     if (move === "leave") {
-      this.#allowOverwrite();
+      this.#clearValueAndLinearizeUnreadWrites();
     } else {
-      this.#pendingAccesses.linearize(move);
+      this.#unlinearizedAccesses.linearize(move);
       this.#setValueAndLinearizeReads(move.valueWritten);
     }
   }
@@ -171,7 +175,7 @@ class LinearizationSearch {
   /** Sets the register's value, and linearizes every read of that value that real-time order allows next. */
   #setValueAndLinearizeReads(value: RegisterValue | null): void {
     this.#currentValue = value;
-    this.#pendingAccesses.linearizeWhere(
+    this.#unlinearizedAccesses.linearizeWhere(
       ({ valueRead, valueWritten }) => valueWritten === null && valueRead === value,
     );
   }
@@ -180,16 +184,16 @@ class LinearizationSearch {
    * Allows the current value to be overwritten. Also linearizes the writes whose values are never read, which is safe
    * here because another write follows before any read.
    */
-  #allowOverwrite(): void {
+  #clearValueAndLinearizeUnreadWrites(): void {
     this.#currentValue = null;
-    this.#pendingAccesses.linearizeWhere(
+    this.#unlinearizedAccesses.linearizeWhere(
       ({ valueRead, valueWritten, mustLinearize }) =>
-        mustLinearize && valueRead === null && valueWritten?.pendingReadCount === 0,
+        mustLinearize && valueRead === null && valueWritten?.unlinearizedReaderCount === 0,
     );
   }
 
   #rewindTo(placedCount: number, currentValue: RegisterValue | null): void {
-    this.#pendingAccesses.rewindTo(placedCount);
+    this.#unlinearizedAccesses.rewindTo(placedCount);
     this.#currentValue = currentValue;
   }
 
@@ -201,16 +205,16 @@ class LinearizationSearch {
    */
   #movesFrom(currentValue: RegisterValue): readonly SearchMove[] {
     const swaps = this.#candidateCasAccesses(currentValue);
-    if (!this.#pendingAccesses.canBeWrittenBeforeRead(currentValue)) return swaps;
+    if (!this.#unlinearizedAccesses.canRewriteInTimeForReaders(currentValue)) return swaps;
     const optional = swaps.filter(({ mustLinearize }) => !mustLinearize);
     return [...swaps.filter(({ mustLinearize }) => mustLinearize), "leave", ...optional];
   }
 
   /** Returns the compare-and-swaps that expect `currentValue` and can be linearized next, one for each new value. */
   #candidateCasAccesses(currentValue: RegisterValue): readonly RegisterAccess[] {
-    if (currentValue.pendingReadCount === 0) return [];
+    if (currentValue.unlinearizedReaderCount === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
-    this.#pendingAccesses.linearizeWhere((access) => {
+    this.#unlinearizedAccesses.linearizeWhere((access) => {
       if (access.valueRead === currentValue) keepEarliestCompleted(swaps, access);
       return false;
     });
@@ -224,11 +228,12 @@ class LinearizationSearch {
   #candidateWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
     const urgency = new Map<RegisterValue, number>();
-    this.#pendingAccesses.linearizeWhere((access) => {
-      const { valueRead, valueWritten, latestEffectTime } = access;
+    this.#unlinearizedAccesses.linearizeWhere((access) => {
+      const { valueRead, valueWritten, latestPossibleEffectTime } = access;
       const value = valueRead ?? valueWritten;
-      if (value !== null) urgency.set(value, Math.min(latestEffectTime, urgency.get(value) ?? Infinity));
-      if (valueRead === null && valueWritten !== null && valueWritten.pendingReadCount > 0)
+      if (value !== null)
+        urgency.set(value, Math.min(latestPossibleEffectTime, urgency.get(value) ?? Infinity));
+      if (valueRead === null && valueWritten !== null && valueWritten.unlinearizedReaderCount > 0)
         keepEarliestCompleted(writes, access);
       return false;
     });
@@ -242,29 +247,31 @@ class LinearizationSearch {
    * Linearizes a write together with all reads and compare-and-swaps that depend on its value. Returns false, and
    * changes nothing, if that is not possible yet.
    */
-  #linearizeWithDependents(write: RegisterAccess): boolean {
-    const start = this.#pendingAccesses.linearizedCount;
+  #tryLinearizeWriteAndItsReaders(write: RegisterAccess): boolean {
+    const start = this.#unlinearizedAccesses.linearizedCount;
     this.#applyMove(write);
-    while (this.#currentValue !== null && this.#currentValue.pendingReadCount > 0) {
+    while (this.#currentValue !== null && this.#currentValue.unlinearizedReaderCount > 0) {
       const [swap] =
-        this.#currentValue.pendingReadCount === 1 ? this.#candidateCasAccesses(this.#currentValue) : [];
+        this.#currentValue.unlinearizedReaderCount === 1
+          ? this.#candidateCasAccesses(this.#currentValue)
+          : [];
       if (swap === undefined || !swap.mustLinearize) {
         this.#rewindTo(start, null);
         return false;
       }
       this.#applyMove(swap);
     }
-    this.#allowOverwrite();
+    this.#clearValueAndLinearizeUnreadWrites();
     return true;
   }
 
   #noteDeadEnd(): void {
-    const { remainingRequiredCount, linearized } = this.#pendingAccesses;
-    if (remainingRequiredCount < this.#bestPartialLinearization.remainingRequiredCount) {
+    const { mustLinearizeCount, linearized } = this.#unlinearizedAccesses;
+    if (mustLinearizeCount < this.#bestPartialLinearization.mustLinearizeCount) {
       this.#bestPartialLinearization = {
         linearized,
         currentValue: this.#currentValue,
-        remainingRequiredCount,
+        mustLinearizeCount,
       };
     }
   }
@@ -281,7 +288,7 @@ class LinearizationSearch {
 function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.valueWritten === null) return;
   const first = kept.get(access.valueWritten);
-  if (first === undefined || access.latestEffectTime < first.latestEffectTime)
+  if (first === undefined || access.latestPossibleEffectTime < first.latestPossibleEffectTime)
     kept.set(access.valueWritten, access);
 }
 
@@ -296,30 +303,32 @@ export class VisitedStates {
    * map value has one bitmap for each visit with that key. The bitmap shows which of the operations with an unknown
    * outcome were linearized.
    */
-  readonly #optionalBitSetsByState = new Map<string, Uint32Array[]>();
-  readonly #budget: StepBudget;
+  readonly #unknownOutcomeBitSetsByState = new Map<string, Uint32Array[]>();
+  readonly #searchBudget: SearchBudget;
 
-  constructor(budget: StepBudget) {
-    this.#budget = budget;
+  constructor(budget: SearchBudget) {
+    this.#searchBudget = budget;
   }
 
   /** Records a state as visited. Returns false instead if an earlier visit makes it unnecessary to search this state. */
   addIfUnexplored(
-    { linearizedRequiredBits, linearizedOptionalBits }: PendingAccesses,
+    { linearizedKnownOutcomeBits, linearizedUnknownOutcomeBits }: UnlinearizedAccesses,
     value: RegisterValue | null,
   ): boolean {
-    const name = `${value?.id ?? 0}/${encodeBitSet(linearizedRequiredBits)}`;
-    const visited = this.#optionalBitSetsByState.get(name) ?? [];
-    this.#budget.spend(STEPS_PER_VISITED_STATE + (visited.length + 1) * linearizedOptionalBits.length);
-    if (visited.some((known) => isSubset(known, linearizedOptionalBits))) return false;
-    if (visited.length === 0) this.#optionalBitSetsByState.set(name, visited);
-    visited.push(linearizedOptionalBits.slice());
+    const name = `${value?.id ?? 0}/${encodeBitSet(linearizedKnownOutcomeBits)}`;
+    const visited = this.#unknownOutcomeBitSetsByState.get(name) ?? [];
+    this.#searchBudget.spend(
+      STEPS_CHARGED_PER_VISITED_STATE + (visited.length + 1) * linearizedUnknownOutcomeBits.length,
+    );
+    if (visited.some((known) => isSubset(known, linearizedUnknownOutcomeBits))) return false;
+    if (visited.length === 0) this.#unknownOutcomeBitSetsByState.set(name, visited);
+    visited.push(linearizedUnknownOutcomeBits.slice());
     return true;
   }
 }
 
 /** Each memoised state is charged this many steps, so that the search's step limit also bounds its memory. */
-const STEPS_PER_VISITED_STATE = 50;
+const STEPS_CHARGED_PER_VISITED_STATE = 50;
 
 /**
  * Encodes a bit set as a short string. Omits leading all-one words and trailing zero words, which are common because

@@ -13,7 +13,7 @@ import { assert } from "../../base/assert.ts";
 import type { RegisterAccess, RegisterValue } from "./register-access.ts";
 
 /** Limits the time and memory of a search. */
-export class StepBudget {
+export class SearchBudget {
   #stepsLeft: number;
 
   constructor(maxSteps: number) {
@@ -30,23 +30,23 @@ export class StepBudget {
 }
 
 /** A node of the doubly linked list. A removed node keeps its pointers, so that it can be reinserted at the same position. */
-class EventNode {
-  previous: EventNode = this;
-  next: EventNode = this;
+class EventListNode {
+  previous: EventListNode = this;
+  next: EventListNode = this;
   /** The access whose invocation this list node represents, or null. */
-  readonly invokedAccess: PendingAccess | null;
+  readonly invocationOf: UnlinearizedAccess | null;
   /**
    * The access whose completion this list node represents, or null. In the list's sentinel, both this field and
-   * `invokedAccess` are null.
+   * `invocationOf` are null.
    */
-  readonly completedAccess: PendingAccess | null;
+  readonly completionOf: UnlinearizedAccess | null;
 
-  constructor(starting: PendingAccess | null, ending: PendingAccess | null) {
-    this.invokedAccess = starting;
-    this.completedAccess = ending;
+  constructor(starting: UnlinearizedAccess | null, ending: UnlinearizedAccess | null) {
+    this.invocationOf = starting;
+    this.completionOf = ending;
   }
 
-  insertBefore(next: EventNode): void {
+  insertBefore(next: EventListNode): void {
     this.next = next;
     this.previous = next.previous;
     this.reinsert();
@@ -63,51 +63,51 @@ class EventNode {
   }
 }
 
-class PendingAccess {
+class UnlinearizedAccess {
   readonly access: RegisterAccess;
-  /** The index of this access in the bit set `linearizedRequiredBits` or `linearizedOptionalBits`. */
-  readonly bitIndex: number;
-  readonly invocationNode = new EventNode(this, null);
-  readonly completionNode = new EventNode(null, this);
+  /** The index of this access in the bit set `linearizedKnownOutcomeBits` or `linearizedUnknownOutcomeBits`. */
+  readonly indexInLinearizedBits: number;
+  readonly invocationNode = new EventListNode(this, null);
+  readonly completionNode = new EventListNode(null, this);
 
   constructor(access: RegisterAccess, bit: number) {
     this.access = access;
-    this.bitIndex = bit;
+    this.indexInLinearizedBits = bit;
   }
 }
 
-export class PendingAccesses {
-  readonly #sentinel = new EventNode(null, null);
-  readonly #linearized: PendingAccess[] = [];
-  readonly #budget: StepBudget;
-  #remainingRequiredCount = 0;
+export class UnlinearizedAccesses {
+  readonly #sentinel = new EventListNode(null, null);
+  readonly #linearized: UnlinearizedAccess[] = [];
+  readonly #searchBudget: SearchBudget;
+  #mustLinearizeCount = 0;
   /** One bit for each access that certainly took effect, in invocation order. The bit is set once the access is linearized. */
-  readonly linearizedRequiredBits: Uint32Array;
+  readonly linearizedKnownOutcomeBits: Uint32Array;
   /** One bit for each access with an unknown outcome. The bit is set once the access is linearized. */
-  readonly linearizedOptionalBits: Uint32Array;
+  readonly linearizedUnknownOutcomeBits: Uint32Array;
 
   /**
    * `accesses` must be sorted by invocation time. This object maintains the reader and writer counts in their
    * `RegisterValue`s.
    */
-  constructor(accesses: readonly RegisterAccess[], budget: StepBudget) {
-    this.#budget = budget;
+  constructor(accesses: readonly RegisterAccess[], budget: SearchBudget) {
+    this.#searchBudget = budget;
     let optionalCount = 0;
     const pending = accesses.map((access) => {
-      adjustPendingCounts(access, 1);
-      return new PendingAccess(
+      adjustReaderAndWriterCounts(access, 1);
+      return new UnlinearizedAccess(
         access,
-        access.mustLinearize ? this.#remainingRequiredCount++ : optionalCount++,
+        access.mustLinearize ? this.#mustLinearizeCount++ : optionalCount++,
       );
     });
     for (const link of eventsInTimeOrder(pending)) link.insertBefore(this.#sentinel);
-    this.linearizedRequiredBits = new Uint32Array(Math.ceil(this.#remainingRequiredCount / 32));
-    this.linearizedOptionalBits = new Uint32Array(Math.ceil(optionalCount / 32));
+    this.linearizedKnownOutcomeBits = new Uint32Array(Math.ceil(this.#mustLinearizeCount / 32));
+    this.linearizedUnknownOutcomeBits = new Uint32Array(Math.ceil(optionalCount / 32));
   }
 
   /** The number of accesses that certainly took effect and are not linearized yet. */
-  get remainingRequiredCount(): number {
-    return this.#remainingRequiredCount;
+  get mustLinearizeCount(): number {
+    return this.#mustLinearizeCount;
   }
 
   get linearizedCount(): number {
@@ -125,31 +125,31 @@ export class PendingAccesses {
    */
   linearizeWhere(take: (access: RegisterAccess) => boolean): void {
     let steps = 1;
-    for (let link = this.#sentinel.next; link.invokedAccess !== null; link = link.next) {
+    for (let link = this.#sentinel.next; link.invocationOf !== null; link = link.next) {
       steps += 1;
-      if (take(link.invokedAccess.access)) this.#linearize(link.invokedAccess);
+      if (take(link.invocationOf.access)) this.#linearize(link.invocationOf);
     }
-    this.#budget.spend(steps);
+    this.#searchBudget.spend(steps);
   }
 
   /**
    * Returns whether `value` could be written again in time for the reads that still need it. For that, a remaining
    * write of `value` must be invoked before the first of those reads completes.
    */
-  canBeWrittenBeforeRead(value: RegisterValue): boolean {
-    if (value.pendingRequiredReadCount === 0) return true;
-    if (value.pendingWriteCount === 0) return false;
+  canRewriteInTimeForReaders(value: RegisterValue): boolean {
+    if (value.mustLinearizeReaderCount === 0) return true;
+    if (value.unlinearizedWriterCount === 0) return false;
     let steps = 1;
     let link = this.#sentinel.next;
     while (
-      link.invokedAccess?.access.valueWritten !== value &&
-      link.completedAccess?.access.valueRead !== value
+      link.invocationOf?.access.valueWritten !== value &&
+      link.completionOf?.access.valueRead !== value
     ) {
       steps += 1;
       link = link.next;
     }
-    this.#budget.spend(steps);
-    return link.invokedAccess !== null;
+    this.#searchBudget.spend(steps);
+    return link.invocationOf !== null;
   }
 
   /** Appends `access` to the linearization. Real-time order must allow it to come next. */
@@ -171,46 +171,51 @@ export class PendingAccesses {
    * Appends an access to the linearization. `linearizeWhere` continues from the `next` pointer of the invocation node.
    * The completion node is therefore unlinked first, so that this pointer cannot lead to a removed node.
    */
-  #linearize(pending: PendingAccess): void {
+  #linearize(pending: UnlinearizedAccess): void {
     if (pending.access.mustLinearize) pending.completionNode.remove();
     pending.invocationNode.remove();
     this.#linearized.push(pending);
-    this.#updateCounts(pending, -1);
+    this.#adjustUnlinearizedCountsAndBits(pending, -1);
   }
 
-  #reinsert(pending: PendingAccess): void {
+  #reinsert(pending: UnlinearizedAccess): void {
     pending.invocationNode.reinsert();
     if (pending.access.mustLinearize) pending.completionNode.reinsert();
-    this.#updateCounts(pending, 1);
+    this.#adjustUnlinearizedCountsAndBits(pending, 1);
   }
 
-  #updateCounts({ access, bitIndex }: PendingAccess, change: 1 | -1): void {
-    adjustPendingCounts(access, change);
-    if (access.mustLinearize) this.#remainingRequiredCount += change;
-    const bits = access.mustLinearize ? this.linearizedRequiredBits : this.linearizedOptionalBits;
-    bits[bitIndex >>> 5] = (bits[bitIndex >>> 5] ?? 0) ^ (1 << (bitIndex & 31));
+  #adjustUnlinearizedCountsAndBits(
+    { access, indexInLinearizedBits }: UnlinearizedAccess,
+    change: 1 | -1,
+  ): void {
+    adjustReaderAndWriterCounts(access, change);
+    if (access.mustLinearize) this.#mustLinearizeCount += change;
+    const bits = access.mustLinearize ? this.linearizedKnownOutcomeBits : this.linearizedUnknownOutcomeBits;
+    bits[indexInLinearizedBits >>> 5] =
+      (bits[indexInLinearizedBits >>> 5] ?? 0) ^ (1 << (indexInLinearizedBits & 31));
   }
 }
 
-function adjustPendingCounts(
+function adjustReaderAndWriterCounts(
   { valueRead, valueWritten, mustLinearize }: RegisterAccess,
   change: 1 | -1,
 ): void {
   if (valueRead !== null) {
-    valueRead.pendingReadCount += change;
-    if (mustLinearize) valueRead.pendingRequiredReadCount += change;
+    valueRead.unlinearizedReaderCount += change;
+    if (mustLinearize) valueRead.mustLinearizeReaderCount += change;
   }
-  if (valueWritten !== null) valueWritten.pendingWriteCount += change;
+  if (valueWritten !== null) valueWritten.unlinearizedWriterCount += change;
 }
 
-function eventsInTimeOrder(pending: readonly PendingAccess[]): readonly EventNode[] {
+function eventsInTimeOrder(pending: readonly UnlinearizedAccess[]): readonly EventListNode[] {
   const links = pending.map(({ access, invocationNode }) => ({
-    at: access.earliestEffectTime,
+    at: access.earliestPossibleEffectTime,
     order: 0,
     link: invocationNode,
   }));
   for (const { access, completionNode } of pending) {
-    if (access.mustLinearize) links.push({ at: access.latestEffectTime, order: 1, link: completionNode });
+    if (access.mustLinearize)
+      links.push({ at: access.latestPossibleEffectTime, order: 1, link: completionNode });
   }
   return links.toSorted((a, b) => a.at - b.at || a.order - b.order).map(({ link }) => link);
 }

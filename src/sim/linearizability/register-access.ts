@@ -19,11 +19,11 @@ export interface RegisterValue {
   readonly id: number;
   readonly value: Value;
   /** The number of accesses that read this value and are not linearized yet. */
-  pendingReadCount: number;
+  unlinearizedReaderCount: number;
   /** The number of accesses that read this value, certainly took effect, and are not linearized yet. */
-  pendingRequiredReadCount: number;
+  mustLinearizeReaderCount: number;
   /** The number of accesses that write this value and are not linearized yet. */
-  pendingWriteCount: number;
+  unlinearizedWriterCount: number;
 }
 
 export interface RegisterAccess {
@@ -35,9 +35,9 @@ export interface RegisterAccess {
   /** Whether the access certainly took effect. */
   readonly mustLinearize: boolean;
   /** The access took effect at this time or later. */
-  readonly earliestEffectTime: number;
+  readonly earliestPossibleEffectTime: number;
   /** The latest time at which the access can have taken effect; Infinity if its outcome is unknown. */
-  readonly latestEffectTime: number;
+  readonly latestPossibleEffectTime: number;
 }
 
 export interface Register {
@@ -54,8 +54,8 @@ export function buildRegister(operations: readonly HistoryOperation[]): Register
   const accesses = operations
     .map((operation) => toRegisterAccess(operation, values))
     .filter((access) => access !== null)
-    .toSorted((a, b) => a.earliestEffectTime - b.earliestEffectTime);
-  return { accesses: dropUnreadUnknownWrites(accesses), initialValue: initial };
+    .toSorted((a, b) => a.earliestPossibleEffectTime - b.earliestPossibleEffectTime);
+  return { accesses: dropUnansweredWritesNeverRead(accesses), initialValue: initial };
 }
 
 class RegisterValueInterner {
@@ -63,20 +63,20 @@ class RegisterValueInterner {
   #lastValueId = 0;
 
   intern(value: Value): RegisterValue {
-    const known = this.#values.get(value) ?? this.createDistinct(value);
+    const known = this.#values.get(value) ?? this.createUninternedValue(value);
     this.#values.set(value, known);
     return known;
   }
 
   /** Creates a register value that equals no other, even one with the same content. */
-  createDistinct(value: Value): RegisterValue {
+  createUninternedValue(value: Value): RegisterValue {
     this.#lastValueId += 1;
     return {
       id: this.#lastValueId,
       value,
-      pendingReadCount: 0,
-      pendingRequiredReadCount: 0,
-      pendingWriteCount: 0,
+      unlinearizedReaderCount: 0,
+      mustLinearizeReaderCount: 0,
+      unlinearizedWriterCount: 0,
     };
   }
 }
@@ -88,8 +88,8 @@ function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInte
   assert(Number.isFinite(start) && end >= start, `impossible times: ${describeOperation(operation)}`);
   const access = {
     operation,
-    earliestEffectTime: start,
-    latestEffectTime: end,
+    earliestPossibleEffectTime: start,
+    latestPossibleEffectTime: end,
     mustLinearize: end !== Infinity,
   };
   if (outcome.kind === "failed" || outcome.kind === "unanswered") return null;
@@ -101,7 +101,7 @@ function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInte
     const isContradiction = operation.kind === "compareAndSwap" && outcome.value === operation.expectedValue;
     return {
       ...access,
-      valueRead: isContradiction ? values.createDistinct(outcome.value) : values.intern(outcome.value),
+      valueRead: isContradiction ? values.createUninternedValue(outcome.value) : values.intern(outcome.value),
       valueWritten: null,
     };
   }
@@ -115,10 +115,10 @@ function toRegisterAccess(operation: HistoryOperation, values: RegisterValueInte
 }
 
 /** Drops the writes with an unknown outcome whose value is never read, because they cannot change the verdict. */
-function dropUnreadUnknownWrites(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
+function dropUnansweredWritesNeverRead(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
   const needed = new Set(accesses.map(({ valueRead }) => valueRead));
   const left = accesses.filter(
     ({ mustLinearize, valueWritten }) => mustLinearize || (valueWritten !== null && needed.has(valueWritten)),
   );
-  return left.length === accesses.length ? left : dropUnreadUnknownWrites(left);
+  return left.length === accesses.length ? left : dropUnansweredWritesNeverRead(left);
 }

@@ -71,7 +71,7 @@ export function evaluate(state: ModelState, operation: KvOperation): ModelOutcom
 export function changesKeyTwice(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return false;
   return [operation.success, operation.failure].some((branch) =>
-    branch.some((a) => changesKeyTwice(a) || branch.some((b) => a !== b && writesConflict(a, b))),
+    branch.some((a) => changesKeyTwice(a) || branch.some((b) => a !== b && haveConflictingWrites(a, b))),
   );
 }
 
@@ -88,7 +88,7 @@ export function isSerializable(operation: KvOperation): boolean {
   return direct.every((each) => each.kind === "range" && each.serializable);
 }
 
-function writesConflict(a: KvOperation, b: KvOperation): boolean {
+function haveConflictingWrites(a: KvOperation, b: KvOperation): boolean {
   return flattenTxnOperations(a).some(
     (put) => put.kind === "put" && flattenTxnOperations(b).some((other) => mayChangeKey(other, put.key)),
   );

@@ -6,17 +6,17 @@ import type {
   Stamp,
 } from "../../engine/kv/history/history-types.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import type { PrefixChild, KeyspaceSize, SizesQuery } from "../../engine/kv/sizes/size-types.ts";
+import type { PrefixChild, KeyspaceSize, PrefixSizesQuery } from "../../engine/kv/sizes/size-types.ts";
 import { rangeContains, type KeyHistory, type KeyValue } from "./key-history.ts";
 import type { ModelSnapshot, StoreModel } from "./store-model.ts";
 
-type ReadableRevisions = Pick<ModelSnapshot, "revision" | "compactedRevision">;
+type ReadableRevisionBounds = Pick<ModelSnapshot, "revision" | "compactedRevision">;
 
 /** Returns the changes that a history query must yield across all of its pages. */
 export function expectedHistoryChanges(
   history: KeyHistory,
   query: ChangesQuery,
-  { revision, compactedRevision }: ReadableRevisions,
+  { revision, compactedRevision }: ReadableRevisionBounds,
 ): readonly Omit<HistoryChange, "stamp">[] {
   const { range, firstRevision = 0, lastRevision, withValues, withPrevious = false } = query;
   const base =
@@ -60,10 +60,10 @@ export function authorOfRevision({ appliedEntries }: StoreModel, revision: Revis
  * Returns the keys and sub-prefixes that a Sizes query must list, in order. Deleted keys count until their old versions
  * are compacted.
  */
-export function expectedPrefixChildren(
+export function expectedKeysAndSubPrefixes(
   history: KeyHistory,
-  query: SizesQuery,
-  { revision, compactedRevision }: ReadableRevisions,
+  query: PrefixSizesQuery,
+  { revision, compactedRevision }: ReadableRevisionBounds,
   isVisible: (key: string) => boolean,
 ): readonly Omit<PrefixChild, "stem" | "isPrefix">[] {
   const { prefix, separator, containing, range } = query;

@@ -12,7 +12,7 @@ export const TOKEN_LIFETIME_MS = 3000;
 export type AuthVerdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
 
 /** The credentials for which an auth token was issued. */
-export interface ModelLogin {
+export interface ModelTokenCredentials {
   readonly user: string;
   readonly password: string;
   readonly tokenEpoch: number;
@@ -30,7 +30,7 @@ export type ModelPermission =
 export function expectedAuthVerdict(
   { authState, revision }: ModelSnapshot,
   history: KeyHistory,
-  login: ModelLogin | null,
+  login: ModelTokenCredentials | null,
   rights: readonly ModelPermission[],
 ): AuthVerdict {
   if (!authState.isEnabled) return "allowed";

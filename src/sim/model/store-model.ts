@@ -4,7 +4,7 @@
  * code.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Command, Write } from "../../engine/kv/commands/command.ts";
+import type { Command, KeyValueToPut } from "../../engine/kv/commands/command.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -20,7 +20,7 @@ import {
 } from "./evaluation.ts";
 import { KeyHistory } from "./key-history.ts";
 import { applyModelAuthChange, type ModelAuthState } from "./users.ts";
-import type { Limit, LimitSubject } from "../../engine/kv/limits.ts";
+import type { UsageLimit, LimitSubject } from "../../engine/kv/limits.ts";
 
 /** The number of NOSPACE in etcd's AlarmType enum. */
 export const NOSPACE_ALARM = 1;
@@ -38,7 +38,7 @@ export interface ModelSnapshot {
   readonly revision: Revision;
   readonly compactedRevision: Revision;
   readonly authState: ModelAuthState;
-  readonly limits: readonly Limit[];
+  readonly limits: readonly UsageLimit[];
 }
 
 const INITIAL_STATE: ModelSnapshot = {
@@ -55,7 +55,7 @@ const INITIAL_STATE: ModelSnapshot = {
   limits: [],
 };
 
-export interface ModelEntry extends ModelSnapshot {
+export interface AppliedCommandWithState extends ModelSnapshot {
   readonly command: Command;
   readonly outcome: ModelOutcome;
 }
@@ -68,11 +68,11 @@ export class StoreModel implements ModelState {
   /** Every state that the users and roles have had, oldest first. */
   readonly authStateHistory: ModelAuthState[] = [INITIAL_STATE.authState];
   /** The commands applied so far, without deduplicated retries. */
-  readonly appliedEntries: ModelEntry[] = [];
+  readonly appliedEntries: AppliedCommandWithState[] = [];
   readonly #putCountByValue = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;
   #clusterVersion: number;
-  #limits: readonly Limit[] = [];
+  #limits: readonly UsageLimit[] = [];
 
   constructor(clusterVersion: number = 1) {
     this.#clusterVersion = clusterVersion;
@@ -95,7 +95,7 @@ export class StoreModel implements ModelState {
   }
 
   /** Returns the model's state after the entry `index`, and after each later entry. */
-  statesFrom(index: LogIndex): readonly [ModelSnapshot, ...ModelEntry[]] {
+  statesFrom(index: LogIndex): readonly [ModelSnapshot, ...AppliedCommandWithState[]] {
     const at = this.appliedEntries.findLastIndex((entry) => entry.index <= index);
     return [this.appliedEntries[at] ?? INITIAL_STATE, ...this.appliedEntries.slice(at + 1)];
   }
@@ -175,8 +175,8 @@ export class StoreModel implements ModelState {
         if (change.kind === "alarm" && change.alarm.type === NOSPACE_ALARM)
           this.noSpaceAlarmMembers[change.isActive ? "add" : "delete"](change.alarm.member);
         if (change.kind === "limit")
-          this.#limits = [...withoutLimit(this.#limits, change.limit), change.limit];
-        if (change.kind === "noLimit") this.#limits = withoutLimit(this.#limits, change.subject);
+          this.#limits = [...limitsExcludingSubject(this.#limits, change.limit), change.limit];
+        if (change.kind === "noLimit") this.#limits = limitsExcludingSubject(this.#limits, change.subject);
         break;
       }
       default:
@@ -200,11 +200,14 @@ export class StoreModel implements ModelState {
   }
 }
 
-export function plainPut({ key, value }: Write): KvOperation {
+export function plainPut({ key, value }: KeyValueToPut): KvOperation {
   return { kind: "put", key, value, lease: 0n, wantsFormer: false };
 }
 
-function withoutLimit(limits: readonly Limit[], { scope, name }: LimitSubject): readonly Limit[] {
+function limitsExcludingSubject(
+  limits: readonly UsageLimit[],
+  { scope, name }: LimitSubject,
+): readonly UsageLimit[] {
   return limits.filter((limit) => limit.scope !== scope || limit.name !== name);
 }
 

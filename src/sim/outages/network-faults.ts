@@ -11,7 +11,7 @@ export interface NetworkFaultContext {
   /** The members that stay intact, and can reach each other. */
   readonly majority: readonly [SimMachine, ...SimMachine[]];
   /** Whether a machine has changed its address in this round. */
-  hasAddressChanged: boolean;
+  hasAnyMachineChangedAddress: boolean;
 }
 
 export const NETWORK_FAULT_ACTIONS: Readonly<
@@ -33,7 +33,8 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   /** Moves one member to a new IP address. DNS stays stale, so the member itself must tell the others. */
   async oneMoved(context) {
     const machine = context.site.environment.random.pick(context.majority);
-    if (!context.hasAddressChanged) await changeAddresses(context, new Map([[machine, unusedIp(context)]]));
+    if (!context.hasAnyMachineChangedAddress)
+      await changeAddresses(context, new Map([[machine, unusedIp(context)]]));
   },
 
   async allMoved(context) {
@@ -59,7 +60,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   async addressReused(context) {
     const { spareMachine, network, environment } = context.site;
     const machine = environment.random.pick(context.majority);
-    if (context.hasAddressChanged) return;
+    if (context.hasAnyMachineChangedAddress) return;
     const moves = new Map([
       [spareMachine, network.simDns.ipOf(machine.host)],
       [machine, unusedIp(context)],
@@ -81,7 +82,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   connectionsReset(context) {
     const hosts = new Set(pickFromMajority(context).map(({ host }) => host));
     for (const port of context.site.network.ports.values())
-      if (hosts.has(port.host)) for (const reset of port.closeListeners) reset();
+      if (hosts.has(port.host)) for (const reset of port.onCloseCallbacks) reset();
   },
 
   rebooted: (context) => reboot(context, pickFromMajority(context)),
@@ -102,7 +103,7 @@ function unusedIp({ site }: NetworkFaultContext): string {
  * except "slow" is then skipped.
  */
 function breakDns(context: NetworkFaultContext, fault: DnsFault): void {
-  if (context.hasAddressChanged && fault !== "slow") return;
+  if (context.hasAnyMachineChangedAddress && fault !== "slow") return;
   for (const { host } of pickFromMajority(context))
     context.site.network.simDns.dnsFaultByHost.set(host, fault);
 }
@@ -113,7 +114,7 @@ async function changeAddresses(
   ips: ReadonlyMap<SimMachine, string>,
 ): Promise<void> {
   const { network, environment } = context.site;
-  context.hasAddressChanged = true;
+  context.hasAnyMachineChangedAddress = true;
   for (const [{ host }, ip] of ips) {
     network.simDns.dnsOverrides.set(host, [network.simDns.ipOf(host)]);
     network.simDns.changedIpByHost.set(host, ip);

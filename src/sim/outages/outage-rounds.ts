@@ -25,7 +25,7 @@ export async function runOutageRound(
   kinds: NetworkFaultList,
 ): Promise<void> {
   const { random, faultCounter, recordTraceEvent } = site.environment;
-  clients.areWriting = false;
+  clients.shouldWrite = false;
   await site.sleep(PEER_CONNECT_WAIT_MS);
   recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "names, addresses and connections fail" });
   const order = await machinesWithLeaderFirst(site);
@@ -34,7 +34,11 @@ export async function runOutageRound(
   const candidates = random.chance(0.5) ? order : random.shuffle(order);
   const minority = candidates.slice(0, random.pick([0, 1, order.length >> 1]));
   const [first = site.machines[0], ...others] = candidates.slice(minority.length);
-  const context: NetworkFaultContext = { site, majority: [first, ...others], hasAddressChanged: false };
+  const context: NetworkFaultContext = {
+    site,
+    majority: [first, ...others],
+    hasAnyMachineChangedAddress: false,
+  };
   const events = Array.from({ length: random.int(1, 3) }, () => async (): Promise<void> => {
     const kind = random.pick(kinds);
     site.traceOperatorAction(kind);
@@ -42,7 +46,7 @@ export async function runOutageRound(
     await NETWORK_FAULT_ACTIONS[kind](context);
   });
   const losses = minority.map((machine) => async (): Promise<void> => takeMemberDown(site, machine));
-  clients.areWriting = random.chance(0.7);
+  clients.shouldWrite = random.chance(0.7);
   for (const machine of site.machines) machine.lastExitError = "";
   for (const event of random.shuffle([...events, ...losses])) {
     await event();

@@ -1,9 +1,15 @@
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { Message } from "../scenario/cluster.ts";
 import { ELECTION_TIMEOUT_MAX_TICKS, type ScenarioCluster } from "../scenario/scenario-cluster.ts";
 import { messageText } from "../scenario/scenario-text.ts";
 import { commandText } from "../scenario/text-command.ts";
-import { DOWN_STATE, messageKindOf, PlaybackRecorder, toRecordedState, messageCategory } from "./recorder.ts";
+import {
+  DOWN_SERVER_STATE,
+  classifyMessageForPlayback,
+  PlaybackRecorder,
+  toRecordedState,
+  messageCategory,
+} from "./recorder.ts";
 import type { RecordedMessage } from "./recording.ts";
 
 /** How long a message travels, unless a scenario holds it back. */
@@ -33,17 +39,23 @@ export class ClusterRecorder extends PlaybackRecorder {
       const state = toRecordedState(server.status);
       const timer =
         state.role === "leader" ? null : cluster.ticksUntilTimeout(server.id) / ELECTION_TIMEOUT_MAX_TICKS;
-      this.addServerState({ ...state, timer }, (index) => server.entryAt(index));
+      this.recordServerState({ ...state, timer }, (index) => server.entryAt(index));
     }
     for (const { status, disk } of cluster.crashedServers) {
-      const { hardState, logBase, lastIndex } = disk;
+      const { hardState, positionBeforeFirstEntry, lastIndex } = disk;
       const { currentTerm: term, votedFor } = hardState;
-      const saved = { term, votedFor, baseIndex: logBase.index, lastIndex, durableIndex: lastIndex };
-      this.addServerState({ ...toRecordedState(status), ...saved, ...DOWN_STATE }, (index) =>
-        defined(disk.entryAt(index), "a saved entry"),
+      const saved = {
+        term,
+        votedFor,
+        baseIndex: positionBeforeFirstEntry.index,
+        lastIndex,
+        durableIndex: lastIndex,
+      };
+      this.recordServerState({ ...toRecordedState(status), ...saved, ...DOWN_SERVER_STATE }, (index) =>
+        requireDefined(disk.entryAt(index), "a saved entry"),
       );
     }
-    this.addCutLinks((from, to) => cluster.isLinkUp(from, to));
+    this.recordCutLinks((from, to) => cluster.isLinkUp(from, to));
     for (const message of cluster.inFlightMessages) this.ensureRecorded(message);
   }
 
@@ -57,7 +69,7 @@ export class ClusterRecorder extends PlaybackRecorder {
       from,
       to,
       topic: messageCategory(call.request),
-      kind: messageKindOf(reply ?? call.request),
+      kind: classifyMessageForPlayback(reply ?? call.request),
       text: messageText(message),
       sentAt: end,
       endsAt: end + MESSAGE_LATENCY_MS,

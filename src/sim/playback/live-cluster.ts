@@ -17,7 +17,7 @@ const HEARTBEAT_TICKS = 5;
 const REWIND_WINDOW_MS = 12_000;
 
 /** The playground's interactive cluster: five Raft cores in virtual time, with the same safety checks as scenarios. */
-export class LiveCluster {
+export class InteractiveCluster {
   readonly recording: Recording;
   readonly #random: Random;
   readonly #cluster: ScenarioCluster;
@@ -35,7 +35,7 @@ export class LiveCluster {
     });
     this.#recorder = new ClusterRecorder(this.#cluster);
     this.recording = this.#recorder.recording;
-    this.#recorder.addEvent("Five servers start as followers, each with a random election timeout.");
+    this.#recorder.recordEvent("Five servers start as followers, each with a random election timeout.");
   }
 
   runUntil(at: number): void {
@@ -80,7 +80,7 @@ export class LiveCluster {
   }
 
   /** Cuts or restores a link in both directions. */
-  setLinkUp(a: MemberId, b: MemberId, works: boolean): void {
+  setLinkConnected(a: MemberId, b: MemberId, works: boolean): void {
     for (const [from, to] of [
       [a, b],
       [b, a],
@@ -168,12 +168,12 @@ export class LiveCluster {
     const recorder = this.#recorder;
     const before = this.#cluster.servers.map(({ id }) => recorder.lastState(id));
     recorder.recordStateChanges();
-    if (action !== undefined) recorder.addEvent(action);
-    for (const note of this.#cluster.takeEventLines()) recorder.addEvent(`S${note}.`);
+    if (action !== undefined) recorder.recordEvent(action);
+    for (const note of this.#cluster.takeEventLines()) recorder.recordEvent(`S${note}.`);
     for (const server of this.#cluster.servers) {
       const [was, is] = [before[server.id], recorder.lastState(server.id)];
       const text = was && is && describeChange(was, is);
-      if (text) recorder.addEvent(`S${server.id} ${text}.`);
+      if (text) recorder.recordEvent(`S${server.id} ${text}.`);
       // Clear the server's event list, which would otherwise grow for as long as the page is open.
       server.events.length = 0;
     }

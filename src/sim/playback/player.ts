@@ -1,4 +1,4 @@
-import type { LiveCluster } from "./live-cluster.ts";
+import type { InteractiveCluster } from "./live-cluster.ts";
 import type { Recording } from "./recording.ts";
 
 /** The longest real time that animating a single step may take. Longer steps are sped up. */
@@ -7,7 +7,7 @@ const MAX_STEP_ANIMATION_SECONDS = 3;
 /** Plays, pauses and seeks in a recording. With a live cluster, playing past the end runs the cluster to extend the recording. */
 export class Player {
   readonly recording: Recording;
-  readonly #liveCluster: LiveCluster | null;
+  readonly #interactiveCluster: InteractiveCluster | null;
   #playheadMs = 0;
   /**
    * The playback in progress, or null while paused. It stops at the recording time `until`. `pace` is its speed, in
@@ -16,16 +16,16 @@ export class Player {
   #activePlayback: { readonly until: number; readonly pace: number } | null = null;
   speedMultiplier = 1;
 
-  constructor(recording: Recording, live: LiveCluster | null = null) {
+  constructor(recording: Recording, live: InteractiveCluster | null = null) {
     this.recording = recording;
-    this.#liveCluster = live;
+    this.#interactiveCluster = live;
   }
 
   get playheadMs(): number {
     return this.#playheadMs;
   }
 
-  get isPlaying(): boolean {
+  get isPlayingContinuously(): boolean {
     return this.#activePlayback?.until === Infinity;
   }
 
@@ -35,7 +35,7 @@ export class Player {
   }
 
   get hasEnded(): boolean {
-    return this.#liveCluster === null && this.#playheadMs === this.recording.end;
+    return this.#interactiveCluster === null && this.#playheadMs === this.recording.end;
   }
 
   play(): void {
@@ -59,7 +59,7 @@ export class Player {
   step(): void {
     this.finishStep();
     const { recording } = this;
-    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#liveCluster?.runToNextPausePoint();
+    if ((recording.stops.at(-1) ?? 0) <= this.#playheadMs) this.#interactiveCluster?.runToNextPausePoint();
     const until = recording.stops.find((at) => at > this.#playheadMs) ?? recording.end;
     this.#activePlayback = {
       until,
@@ -68,7 +68,7 @@ export class Player {
   }
 
   finishStep(): void {
-    if (this.#activePlayback !== null && !this.isPlaying) this.seek(this.#activePlayback.until);
+    if (this.#activePlayback !== null && !this.isPlayingContinuously) this.seek(this.#activePlayback.until);
   }
 
   stepBack(): void {
@@ -76,11 +76,11 @@ export class Player {
   }
 
   /** Advances playback by `seconds` of real time. */
-  advance(seconds: number): void {
+  advanceByRealSeconds(seconds: number): void {
     if (this.#activePlayback === null) return;
     const { until, pace } = this.#activePlayback;
     const at = Math.min(until, this.#playheadMs + seconds * pace * this.speedMultiplier);
-    this.#liveCluster?.runUntil(at);
+    this.#interactiveCluster?.runUntil(at);
     this.#playheadMs = Math.min(at, this.recording.end);
     if (at === until || this.hasEnded) this.#activePlayback = null;
   }

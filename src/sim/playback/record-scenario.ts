@@ -1,5 +1,5 @@
 /** Records a scenario for playback. Scenarios have no clock, so each command, tick and message gets a display duration. */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { Message } from "../scenario/cluster.ts";
 import type { ScenarioCluster, ScenarioObserver } from "../scenario/scenario-cluster.ts";
 import { runScenarioLines, type Scenario } from "../scenario/scenario.ts";
@@ -45,9 +45,9 @@ export function recordScenario(scenario: Scenario): ScenarioRecording {
       .slice(script.length === 0 ? HEADER_LINE_COUNT : 0)
       .join(" ")
       .trim();
-    script.push({ comment, commands: line, output, endsAt: recorder?.finishScriptLine() ?? 0 });
+    script.push({ comment, commands: line, output, endsAt: recorder?.finishScriptLineAndGetEndMs() ?? 0 });
   }
-  return { recording: defined(recorder, "a scenario has commands").recording, script };
+  return { recording: requireDefined(recorder, "a scenario has commands").recording, script };
 }
 
 class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
@@ -67,7 +67,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   }
 
   /** Marks the end of a script line as a point where single-stepping pauses, and returns its time. */
-  finishScriptLine(): number {
+  finishScriptLineAndGetEndMs(): number {
     this.#advanceTime(DELAY_AFTER_SCRIPT_LINE_MS);
     this.addPausePoint();
     // Keep undelivered messages in flight on screen, because the scenario may never deliver them.

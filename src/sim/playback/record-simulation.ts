@@ -6,7 +6,12 @@ import { simulate } from "../simulation.ts";
 import { describeEventBody } from "../trace-text.ts";
 import { PHASE_EVENT_SUBJECT, type TraceEvent } from "../trace.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { messageKindOf, PlaybackRecorder, toRecordedState, messageCategory } from "./recorder.ts";
+import {
+  classifyMessageForPlayback,
+  PlaybackRecorder,
+  toRecordedState,
+  messageCategory,
+} from "./recorder.ts";
 import type { SimulationRecording } from "./recording.ts";
 
 const VIRTUAL_MS_PER_REAL_SECOND = 20;
@@ -42,16 +47,16 @@ function recordClusterState(
   recorder.recording.end = timeline.nowUs / 1000;
   for (const { id, node, isPaused } of servers) {
     if (node === null) {
-      recorder.addServerDown(id);
+      recorder.recordServerDown(id);
       continue;
     }
     const state = toRecordedState(node.status());
-    recorder.addServerState(
+    recorder.recordServerState(
       isPaused ? { ...state, remark: "paused" } : state,
-      checks.fullLogView(node).entryAt,
+      checks.nodeViewWithEvictedEntries(node).entryAt,
     );
   }
-  recorder.addCutLinks((from, to) => network.isLinkUp(from, to));
+  recorder.recordCutLinks((from, to) => network.isLinkUp(from, to));
 }
 
 function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
@@ -60,7 +65,7 @@ function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
   recorder.recording.end = atUs / 1000;
   if (message === undefined) {
     const isRoutine = !NOTABLE_EVENT_SOURCES.test(subject) || ROUTINE_EVENTS.has(what);
-    recorder.addEvent(
+    recorder.recordEvent(
       `${subject}${subject === PHASE_EVENT_SUBJECT || subject === "network" ? ":" : ""} ${text}`,
       isRoutine,
     );
@@ -75,7 +80,7 @@ function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
     from,
     to,
     topic: messageCategory(message),
-    kind: messageKindOf(message),
+    kind: classifyMessageForPlayback(message),
     text,
     sentAt: sentUs / 1000,
     endsAt: (sentUs + flightUs) / 1000,

@@ -1,5 +1,5 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
-import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
+import { findMemberById, votersOf } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, Payload, MemberId } from "../../engine/raft/entry.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftStatus } from "../../engine/raft/status.ts";
@@ -10,7 +10,7 @@ import {
   type RecordedMessage,
   type Recording,
   type RecordedServerState,
-  type Timed,
+  type Timestamped,
 } from "./recording.ts";
 
 type StateWithoutLog = Omit<RecordedServerState, "lastEntry">;
@@ -39,21 +39,21 @@ export class PlaybackRecorder {
     this.#formatCommand = commandText;
   }
 
-  addServerState(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
-    this.#addState({ ...state, lastEntry: this.#recordNewLogEntries(state, entryAt) });
+  recordServerState(state: StateWithoutLog, entryAt: (index: LogIndex) => Entry): void {
+    this.#recordState({ ...state, lastEntry: this.#recordNewLogEntries(state, entryAt) });
   }
 
   /** Records that a server is down. The playback keeps showing the server's last recorded log. */
-  addServerDown(id: MemberId): void {
+  recordServerDown(id: MemberId): void {
     const last = this.lastState(id);
-    if (last !== null) this.#addState({ ...last, ...DOWN_STATE });
+    if (last !== null) this.#recordState({ ...last, ...DOWN_SERVER_STATE });
   }
 
   lastState(id: MemberId): RecordedServerState | null {
     return this.recording.servers[id]?.at(-1)?.value ?? null;
   }
 
-  addCutLinks(connects: (from: MemberId, to: MemberId) => boolean): void {
+  recordCutLinks(connects: (from: MemberId, to: MemberId) => boolean): void {
     const { servers, cuts } = this.recording;
     const links: RecordedLink[] = [];
     for (const from of servers.keys()) {
@@ -62,7 +62,7 @@ export class PlaybackRecorder {
     this.#appendIfChanged(cuts, links);
   }
 
-  addEvent(text: string, isRoutine = false): void {
+  recordEvent(text: string, isRoutine = false): void {
     this.recording.events.push({ at: this.recording.end, value: { text, isRoutine } });
     this.addPausePoint();
   }
@@ -83,13 +83,13 @@ export class PlaybackRecorder {
     recording.stops = recording.stops.filter((at) => at > start);
   }
 
-  #addState(state: RecordedServerState): void {
+  #recordState(state: RecordedServerState): void {
     const { servers } = this.recording;
     while (servers.length <= state.id) servers.push([]);
     this.#appendIfChanged(servers[state.id] ?? [], state);
   }
 
-  #appendIfChanged<T>(list: Timed<T>[], value: T): void {
+  #appendIfChanged<T>(list: Timestamped<T>[], value: T): void {
     if (JSON.stringify(list.at(-1)?.value) !== JSON.stringify(value))
       list.push({ at: this.recording.end, value });
   }
@@ -128,7 +128,7 @@ export class PlaybackRecorder {
 }
 
 /** The volatile part of a server's state, as it is shown while the server is down. */
-export const DOWN_STATE = {
+export const DOWN_SERVER_STATE = {
   role: "down",
   leaderId: null,
   commitIndex: 0,
@@ -150,23 +150,23 @@ export function toRecordedState(status: RaftStatus): StateWithoutLog {
     durableIndex,
     commitIndex,
     timer: null,
-    remark: unusualStatusLabel(status),
+    remark: remarkForServerStatus(status),
   };
 }
 
-function unusualStatusLabel({
+function remarkForServerStatus({
   id,
   diskFull,
   abstains,
   configuration,
-  transferTo,
+  leaderTransferTarget,
 }: RaftStatus): string | null {
-  const member = memberOf(configuration, id);
+  const member = findMemberById(configuration, id);
   if (diskFull) return "disk full";
   if (member === null) return "not a member";
   if (!member.voter) return "non-voter";
   if (abstains) return "abstains";
-  return transferTo === null ? null : `transfers to S${transferTo}`;
+  return leaderTransferTarget === null ? null : `transfers to S${leaderTransferTarget}`;
 }
 
 type AnyMessage = Request | Reply | PeerRequest | PeerReply;
@@ -178,7 +178,7 @@ export function messageCategory(message: AnyMessage): RecordedMessage["topic"] {
   return message.kind === "appendEntriesReply" ? "heartbeat" : "other";
 }
 
-export function messageKindOf(message: AnyMessage): RecordedMessage["kind"] {
+export function classifyMessageForPlayback(message: AnyMessage): RecordedMessage["kind"] {
   if ("voteGranted" in message) return message.voteGranted ? "accepted" : "refused";
   if ("success" in message) return message.success ? "accepted" : "refused";
   return message.kind.endsWith("Reply") ? "accepted" : "request";

@@ -12,18 +12,18 @@ export interface Recording {
   start: number;
   end: number;
   /** The successive states of each server, indexed by server id. */
-  readonly servers: Timed<RecordedServerState>[][];
+  readonly servers: Timestamped<RecordedServerState>[][];
   /** The set of cut network links over time. An element is added whenever the set changes. */
-  readonly cuts: Timed<readonly RecordedLink[]>[];
+  readonly cuts: Timestamped<readonly RecordedLink[]>[];
   readonly entries: RecordedEntry[];
   messages: RecordedMessage[];
-  readonly events: Timed<RecordedEvent>[];
+  readonly events: Timestamped<RecordedEvent>[];
   /** The times at which single-stepping pauses, in ascending order. */
   stops: number[];
 }
 
 /** A value with its virtual time in milliseconds. Lists of these are sorted by time. */
-export interface Timed<T> {
+export interface Timestamped<T> {
   readonly at: number;
   readonly value: T;
 }
@@ -108,7 +108,7 @@ export function frameAt({ servers, cuts, messages }: Recording, at: number): Pla
 }
 
 /** Returns how many values have the time `at` or an earlier one. */
-export function countAtOrBefore(list: readonly Timed<unknown>[], at: number): number {
+export function countAtOrBefore(list: readonly Timestamped<unknown>[], at: number): number {
   return binarySearchFirst(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
 }
 

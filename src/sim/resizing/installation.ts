@@ -6,7 +6,7 @@ import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Volume } from "../lifecycle/volume.ts";
-import { ServiceClients } from "./service-clients.ts";
+import { StatefulSetClients } from "./service-clients.ts";
 import { StatefulSet } from "./stateful-set.ts";
 
 const MAX_FAULT_DURATION_MS = 6000;
@@ -20,7 +20,7 @@ const MAX_FILE_OPS_BEFORE_CRASH = 90;
 export class StatefulSetInstallation {
   readonly site: ClusterSite;
   readonly statefulSet: StatefulSet;
-  readonly clients: ServiceClients;
+  readonly clients: StatefulSetClients;
   /** The volume that a fault most recently took from each pod. A later fault may mount it again. */
   readonly lostVolumes: Map<SimMachine, Volume> = new Map();
   /** The leader's status when the cluster last reached its desired size. */
@@ -29,7 +29,7 @@ export class StatefulSetInstallation {
   constructor(site: ClusterSite, outcomes: OutcomeCounts, hasPlatform: boolean = true) {
     this.site = site;
     this.statefulSet = new StatefulSet(site, hasPlatform);
-    this.clients = new ServiceClients(site, outcomes);
+    this.clients = new StatefulSetClients(site, outcomes);
     this.clients.run().catch(site.environment.fail);
   }
 
@@ -37,7 +37,7 @@ export class StatefulSetInstallation {
    * Returns true with the given probability, provided that the settings enable this kind of fault. A chosen fault is
    * also traced and counted.
    */
-  shouldInjectFault(kind: ResizingFault, probability: number): boolean {
+  decideAndRecordFault(kind: ResizingFault, probability: number): boolean {
     const { settings, random, faultCounter } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
     this.site.traceOperatorAction(kind);
@@ -69,12 +69,12 @@ export class StatefulSetInstallation {
     if (random.chance(0.3)) return;
     const pod = statefulSet.randomPod();
     await site.sleep(random.intSkewedToMin(0, 3000));
-    statefulSet.platform.isDown = this.shouldInjectFault("platformDown", 0.3);
-    if (this.shouldInjectFault("podCrashed", 0.3)) this.crashSoon(pod);
-    if (this.shouldInjectFault("lookupsFail", 0.3))
+    statefulSet.platform.isDown = this.decideAndRecordFault("platformDown", 0.3);
+    if (this.decideAndRecordFault("podCrashed", 0.3)) this.crashSoon(pod);
+    if (this.decideAndRecordFault("lookupsFail", 0.3))
       for (const { host } of random.subset(site.machines, 0.7))
         simDns.dnsFaultByHost.set(host, random.pick(["silent", "slow", "unknown"]));
-    if (this.shouldInjectFault("nameMisleads", 0.3))
+    if (this.decideAndRecordFault("nameMisleads", 0.3))
       simDns.dnsOverrides.set(pod.host, [random.pick(site.machines).host]);
     await site.sleep(random.int(500, MAX_FAULT_DURATION_MS));
     statefulSet.platform.isDown = false;

@@ -2,7 +2,7 @@
  * Simulates data losses that need an operator. The operator applies the `recover=…` setting that a pod suggests in its
  * log, and never removes it.
  */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { sendBackupWhenRequested } from "../../server/lifecycle/steps/restore-transfer.ts";
 import { check } from "../checks/violation.ts";
@@ -19,20 +19,20 @@ const RECOVERY_WAIT_MS = 20_000;
 const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 
 /** Waits for a pod to log a line that matches `pattern`, and resolves to the first capture group of the latest match. */
-export async function awaitLogMatch(
+export async function awaitPatternInPodLogs(
   { site, statefulSet }: StatefulSetInstallation,
   pattern: RegExp,
 ): Promise<string> {
   const find = (): string | undefined =>
     statefulSet.logLines.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
   await site.requireEventually(`a pod logs ${pattern.source}`, () => find() !== undefined);
-  return defined(find(), "it was logged");
+  return requireDefined(find(), "it was logged");
 }
 
 export async function scaleBelowQuorum(installation: StatefulSetInstallation): Promise<void> {
   const { statefulSet } = installation;
   await statefulSet.scale(1);
-  const size = Number(await awaitLogMatch(installation, REPLICAS_PATTERN));
+  const size = Number(await awaitPatternInPodLogs(installation, REPLICAS_PATTERN));
   check(
     "One cluster",
     !statefulSet.logLines.some((line) => RECOVER_SETTING_PATTERN.test(line)),
@@ -65,11 +65,12 @@ export async function loseMajority(installation: StatefulSetInstallation): Promi
   const pods = random.shuffle(statefulSet.pods);
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
-  const kept = [...site.writeLedger.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.verifyAllWrites(pod));
   await site.sleep(FSYNC_WAIT_MS);
-  if (installation.shouldInjectFault("orderOutdated", 0.3)) await requestStaleRecovery(installation, lost);
+  if (installation.decideAndRecordFault("orderOutdated", 0.3))
+    await issueOutdatedRecoveryOrder(installation, lost);
   // Sometimes one lost pod never starts, as if its Kubernetes node were gone. The `recover=…` setting must then name
   // that pod.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
@@ -78,7 +79,7 @@ export async function loseMajority(installation: StatefulSetInstallation): Promi
   await applySuggestedRecovery(installation, survivors, (order) => order);
   for (const pod of stuck) {
     pod.isStartBlocked = false;
-    statefulSet.replaceVolume(pod, defined(installation.lostVolumes.get(pod), "its volume was taken"));
+    statefulSet.replaceVolume(pod, requireDefined(installation.lostVolumes.get(pod), "its volume was taken"));
     installation.lostVolumes.delete(pod);
   }
 }
@@ -87,16 +88,16 @@ export async function loseAllVolumes(installation: StatefulSetInstallation): Pro
   const { site, statefulSet } = installation;
   const { random, fail } = site.environment;
   const [first] = site.machines;
-  const kept = [...site.writeLedger.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
   const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfRaftKvError) : null;
-  if (installation.shouldInjectFault("orderOutdated", 0.3))
-    await requestStaleRecovery(installation, statefulSet.pods);
+  if (installation.decideAndRecordFault("orderOutdated", 0.3))
+    await issueOutdatedRecoveryOrder(installation, statefulSet.pods);
   await loseVolumes(installation, statefulSet.pods, backup === null ? [] : kept);
   await applySuggestedRecovery(installation, [first], (order) => {
-    if (backup === null) return toEmptyClusterOrder(order);
+    if (backup === null) return recoveryOrderWithoutRestore(order);
     const sender = {
       order,
-      address: first.address,
+      receiverAddress: first.address,
       dialer: site.authenticator.privilegedDialer,
       log: SILENT_LOG,
       newTransferId: () => String(random.int(0, 2 ** 30)),
@@ -109,7 +110,7 @@ export async function loseAllVolumes(installation: StatefulSetInstallation): Pro
   });
 }
 
-function toEmptyClusterOrder(order: string): string {
+function recoveryOrderWithoutRestore(order: string): string {
   return order.replace(":restore", ":empty");
 }
 
@@ -118,18 +119,20 @@ function toEmptyClusterOrder(order: string): string {
  * volumes return before the operator applies it. That stale setting must not trigger a recovery when volumes are lost
  * again.
  */
-async function requestStaleRecovery(
+async function issueOutdatedRecoveryOrder(
   installation: StatefulSetInstallation,
   pods: readonly SimMachine[],
 ): Promise<void> {
   const { site, statefulSet } = installation;
   const volumes = new Map(pods.map((pod) => [pod, statefulSet.replaceVolume(pod, new Volume())]));
-  const order = toEmptyClusterOrder(await awaitLogMatch(installation, RECOVER_SETTING_PATTERN));
+  const order = recoveryOrderWithoutRestore(
+    await awaitPatternInPodLogs(installation, RECOVER_SETTING_PATTERN),
+  );
   for (const [pod, volume] of volumes) statefulSet.replaceVolume(pod, volume);
   await installation.awaitDesiredSize();
   site.traceOperatorAction(`orders ${order}, too late`);
   statefulSet.platform.recoveryOrder = order;
-  await awaitLogMatch(installation, /(is void)/);
+  await awaitPatternInPodLogs(installation, /(is void)/);
 }
 
 async function loseVolumes(
@@ -140,7 +143,7 @@ async function loseVolumes(
   const { site, statefulSet, lostVolumes } = installation;
   for (const pod of pods) lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.writeLedger.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWrites = kept;
   statefulSet.logLines = [];
 }
 
@@ -157,10 +160,10 @@ async function applySuggestedRecovery(
   const { platform } = statefulSet;
   const former = platform.clusterRecord?.clusterId;
   await site.requireEventually("an order has replaced the cluster", async () => {
-    platform.recoveryOrder = prepare(await awaitLogMatch(installation, RECOVER_SETTING_PATTERN));
+    platform.recoveryOrder = prepare(await awaitPatternInPodLogs(installation, RECOVER_SETTING_PATTERN));
     site.traceOperatorAction(`orders ${platform.recoveryOrder}`);
     clients.expectsNewCluster = true;
-    if (installation.shouldInjectFault("founderCrashed", 0.4))
+    if (installation.decideAndRecordFault("founderCrashed", 0.4))
       for (const pod of bootstrapPods) installation.crashSoon(pod);
     await installation.injectTransientFault();
     return site.pollUntil(() => platform.clusterRecord?.clusterId !== former, RECOVERY_WAIT_MS);

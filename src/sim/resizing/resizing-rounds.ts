@@ -127,8 +127,8 @@ export async function runResizingRounds(
   const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_NOT_NEEDING_PLATFORM).filter((kind) =>
     settings.lifecycle?.includes(kind),
   );
-  if (installation.shouldInjectFault("answersLost", 0.5)) statefulSet.platform.responseLossChance = 0.2;
-  if (installation.shouldInjectFault("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
+  if (installation.decideAndRecordFault("answersLost", 0.5)) statefulSet.platform.responseLossChance = 0.2;
+  if (installation.decideAndRecordFault("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
   await statefulSet.scale(
     Math.min(site.machines.length, hasPlatform ? random.pick([1, 1, 2, 3, 3, 5]) : random.pick([3, 5])),
   );

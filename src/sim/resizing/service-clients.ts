@@ -8,7 +8,7 @@ import { parseKeyValueFields, etcdRequest } from "../world/clients/etcd-messages
 
 const MAX_THINK_TIME_MS = 800;
 
-export class ServiceClients {
+export class StatefulSetClients {
   /**
    * Whether a write may be acknowledged with a cluster id not seen before. That is allowed once at the bootstrap, and
    * once after an operator requests a recovery.
@@ -51,13 +51,13 @@ export class ServiceClients {
       const which = this.#seenClusterIds.includes(cluster) ? "was replaced" : "nobody has ordered";
       return `${pod.host} acknowledges a write in a cluster that ${which}`;
     });
-    this.#site.writeLedger.acknowledgedWrites.push(write);
+    this.#site.ledgerOfWrites.acknowledgedWrites.push(write);
     return true;
   }
 
   /** Reads all keys from the pod, and checks that no acknowledged write is missing. Resolves to false if the read fails. */
   async verifyAllWrites(pod: SimMachine): Promise<boolean> {
-    const expected = [...this.#site.writeLedger.acknowledgedWrites];
+    const expected = [...this.#site.ledgerOfWrites.acknowledgedWrites];
     const answer = await this.#site.callEtcdApi(pod, etcdRequest("KV/Range", [1, "key"], [2, "kez"]));
     this.#outcomeCounts[typeof answer === "string" ? "failed" : "done"] += 1;
     if (typeof answer === "string") return false;

@@ -7,7 +7,7 @@ import type { SimEnvironment } from "../environment.ts";
 const CALL_TIMEOUT_MS = 1000;
 
 export class SimPlatform {
-  wantedSize = 0;
+  desiredMemberCount = 0;
   recoveryOrder = "";
   clusterRecord: PlatformClusterRecord | null = null;
   isDown = false;
@@ -16,7 +16,7 @@ export class SimPlatform {
   /** Called when a compare-and-swap of the cluster record arrives. */
   onCompareAndSwap: () => void = () => {};
   readonly #environment: SimEnvironment;
-  #lastRecordVersion = 0;
+  #lastClusterRecordVersion = 0;
 
   constructor(environment: SimEnvironment) {
     this.#environment = environment;
@@ -27,8 +27,8 @@ export class SimPlatform {
     return {
       read: () =>
         this.#call(clock, () => {
-          const { wantedSize, clusterRecord, recoveryOrder } = this;
-          return { wantedSize, record: clusterRecord, recoveryOrderText: recoveryOrder };
+          const { desiredMemberCount, clusterRecord, recoveryOrder } = this;
+          return { desiredMemberCount, clusterRecord: clusterRecord, recoveryOrderText: recoveryOrder };
         }),
       compareAndSwapRecord: (former, next) => this.#call(clock, () => this.#compareAndSwap(former, next)),
     };
@@ -40,8 +40,8 @@ export class SimPlatform {
   ): boolean {
     this.onCompareAndSwap();
     if (former?.version !== this.clusterRecord?.version) return false;
-    this.#lastRecordVersion += 1;
-    this.clusterRecord = { ...next, version: String(this.#lastRecordVersion) };
+    this.#lastClusterRecordVersion += 1;
+    this.clusterRecord = { ...next, version: String(this.#lastClusterRecordVersion) };
     this.#environment.recordTraceEvent({
       subject: "platform",
       what: `records ${JSON.stringify(this.clusterRecord)}`,

@@ -1,5 +1,5 @@
 /** Runs simulated machines as the pods of a StatefulSet. As in Kubernetes, volumes survive a scale-down. */
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { PeerList, NamedPeer } from "../../server/lifecycle/model/platform.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
@@ -35,7 +35,7 @@ export class StatefulSet {
   readonly platform: SimPlatform;
   readonly hasPlatform: boolean;
   /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.recoveryOrder`. */
-  readonly replaceClusterFlags: Map<SimMachine, string> = new Map();
+  readonly recoveryOrderByPod: Map<SimMachine, string> = new Map();
   /** What the pods have logged since `resetObservations`. */
   logLines: string[] = [];
   /** The smallest nonzero replica count since `resetObservations`. */
@@ -57,7 +57,7 @@ export class StatefulSet {
         platform: hasPlatform ? this.platform.createClient(clock) : null,
         recoveryOrderText: hasPlatform
           ? ""
-          : (this.replaceClusterFlags.get(pod) ?? this.platform.recoveryOrder),
+          : (this.recoveryOrderByPod.get(pod) ?? this.platform.recoveryOrder),
       });
       pod.onLog = (line) => this.logLines.push(line);
       pod.onExit = () => this.#countExit(pod);
@@ -65,18 +65,18 @@ export class StatefulSet {
   }
 
   get pods(): readonly SimMachine[] {
-    return this.#site.machines.slice(0, this.platform.wantedSize);
+    return this.#site.machines.slice(0, this.platform.desiredMemberCount);
   }
 
   randomPod(): SimMachine {
-    return defined(this.#site.environment.random.shuffle(this.pods)[0], "a pod is wanted");
+    return requireDefined(this.#site.environment.random.shuffle(this.pods)[0], "a pod is wanted");
   }
 
   /** Sets the replica count. Resolves when any surplus pods have exited. */
   async scale(size: number): Promise<void> {
     this.#site.traceOperatorAction(`scales to ${size}`);
     const unwanted = this.pods.slice(size);
-    this.platform.wantedSize = size;
+    this.platform.desiredMemberCount = size;
     if (size > 0) this.minReplicasSeen = Math.min(this.minReplicasSeen, size);
     for (const pod of this.pods) this.#startSoon(pod);
     await Promise.all(unwanted.map((pod) => this.delete(pod)));
@@ -103,7 +103,7 @@ export class StatefulSet {
       `gives ${pod.host} ${volume.hasMemberFiles ? "an old" : "an empty"} volume`,
     );
     pod.kill();
-    this.#site.writeLedger.volumes.delete(former);
+    this.#site.ledgerOfWrites.volumes.delete(former);
     pod.drive.mount(volume);
     this.#startSoon(pod);
     return former;
@@ -111,7 +111,7 @@ export class StatefulSet {
 
   resetObservations(): void {
     this.logLines = [];
-    this.minReplicasSeen = this.platform.wantedSize;
+    this.minReplicasSeen = this.platform.desiredMemberCount;
     this.#exitCountByPod.clear();
   }
 

@@ -6,7 +6,7 @@ import { FSYNC_WAIT_MS } from "../lifecycle/disasters.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { StatefulSetInstallation } from "./installation.ts";
-import { CALL_DRAIN_WAIT_MS, awaitLogMatch } from "./losses.ts";
+import { CALL_DRAIN_WAIT_MS, awaitPatternInPodLogs } from "./losses.ts";
 
 const REPLACE_FLAG_PATTERN = /--replace-cluster ([^\s"'\\]+)/;
 const RECOVERY_WAIT_MS = 40_000;
@@ -24,7 +24,7 @@ export async function loseMajorityWithoutPlatform(installation: StatefulSetInsta
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
   const down = random.subset(lost, random.pick([0, 0.5, 1]));
-  const kept = [...site.writeLedger.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
   for (const pod of survivors)
     await site.requireEventually(`${pod.host} has all writes`, () => clients.verifyAllWrites(pod));
   await site.sleep(FSYNC_WAIT_MS);
@@ -34,12 +34,12 @@ export async function loseMajorityWithoutPlatform(installation: StatefulSetInsta
     else installation.lostVolumes.set(pod, statefulSet.replaceVolume(pod, new Volume()));
   }
   await site.sleep(CALL_DRAIN_WAIT_MS);
-  site.writeLedger.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWrites = kept;
   statefulSet.logLines = [];
   const order = await restartWithReplaceClusterFlag(installation, survivors);
   for (const { host } of down.length > 0 ? survivors : []) site.isolatedHosts.add(host);
   for (const pod of down) {
-    statefulSet.replaceClusterFlags.set(pod, order);
+    statefulSet.recoveryOrderByPod.set(pod, order);
     pod.isStartBlocked = false;
     pod.start();
   }
@@ -60,15 +60,15 @@ async function restartWithReplaceClusterFlag(
   let order = "";
   const give = async (pods: readonly SimMachine[]): Promise<void> => {
     site.traceOperatorAction(`gives the order ${order} to ${pods.map(({ host }) => host).join(", ")}`);
-    for (const pod of pods) statefulSet.replaceClusterFlags.set(pod, order);
+    for (const pod of pods) statefulSet.recoveryOrderByPod.set(pod, order);
     await Promise.all(pods.map((pod) => statefulSet.delete(pod)));
   };
   const serves = async (): Promise<boolean> =>
     (await Promise.all(survivors.map((pod) => clients.put(pod)))).includes(true);
   clients.expectsNewCluster = true;
   await site.requireEventually("an order has replaced the cluster", async () => {
-    order = await awaitLogMatch(installation, REPLACE_FLAG_PATTERN);
-    if (installation.shouldInjectFault("orderForSome", 0.5)) {
+    order = await awaitPatternInPodLogs(installation, REPLACE_FLAG_PATTERN);
+    if (installation.decideAndRecordFault("orderForSome", 0.5)) {
       await give(random.subset(statefulSet.pods, 0.5));
       if (await site.pollUntil(serves, random.int(0, RECOVERY_WAIT_MS))) return true;
     }

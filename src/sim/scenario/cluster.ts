@@ -3,22 +3,22 @@
  * when a write becomes durable, and when time passes. All safety checks run after every step.
  * The sender of an RPC sees exactly one outcome: a reply or a loss. The request may nevertheless arrive late, or twice.
  */
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import type { ReadId, RpcId } from "../../engine/raft/batch.ts";
 import {
   type Configuration,
   type ConfigurationChange,
   isSameConfiguration,
-  memberOf,
+  findMemberById,
 } from "../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterDiskLoss, hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
-import type { ChangeResult } from "../../engine/raft/membership.ts";
+import type { MembershipProposalResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
 import type { LogPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Raft } from "../../engine/raft/raft.ts";
-import type { TransferResult } from "../../engine/raft/transfer.ts";
+import type { LeaderTransferStartResult } from "../../engine/raft/transfer.ts";
 import { type ServerSpec, ManualServer } from "./manual-server.ts";
 import { Random } from "../../base/random.ts";
 import { SafetyChecker } from "./safety-checker.ts";
@@ -85,7 +85,7 @@ export class ManualCluster {
   }
 
   server(id: MemberId): ManualServer {
-    return defined(this.servers[id], `server ${id}`);
+    return requireDefined(this.servers[id], `server ${id}`);
   }
 
   /** Runs `action` on a server, collects the messages that the server sends, and runs the safety checks. */
@@ -97,20 +97,20 @@ export class ManualCluster {
       const call = { from: id, to, request, isSettled: false };
       this.inFlightMessages.push({ call, from: id, to, reply: null });
     }
-    for (const [rpc, reply] of server.replies) {
-      const call = this.#unansweredCallsAt(id).get(rpc);
-      this.#unansweredCallsAt(id).delete(rpc);
+    for (const [rpc, reply] of server.sentReplies) {
+      const call = this.#unansweredCallsReceivedBy(id).get(rpc);
+      this.#unansweredCallsReceivedBy(id).delete(rpc);
       if (call !== undefined && !call.isSettled) {
         this.inFlightMessages.push({ call, from: id, to: call.from, reply });
       }
     }
-    server.replies.clear();
+    server.sentReplies.clear();
     this.safetyChecker.check(server, this.servers);
     return result;
   }
 
-  #unansweredCallsAt(id: MemberId): Map<RpcId, Call> {
-    return defined(this.#unansweredCalls[id], `server ${id}`);
+  #unansweredCallsReceivedBy(id: MemberId): Map<RpcId, Call> {
+    return requireDefined(this.#unansweredCalls[id], `server ${id}`);
   }
 
   /** Delivers messages to one server in one turn. Messages on a cut link or to a crashed server are lost. */
@@ -139,7 +139,10 @@ export class ManualCluster {
 
   #passToCore(server: ManualServer, raft: Raft, { call, reply }: Message): void {
     if (reply === null) {
-      this.#unansweredCallsAt(server.id).set(server.submitRequest(raft, call.request), call);
+      this.#unansweredCallsReceivedBy(server.id).set(
+        server.passIncomingRequestToCore(raft, call.request),
+        call,
+      );
     } else if (!call.isSettled) {
       call.isSettled = true;
       raft.handleReply(call.to, call.request, reply);
@@ -152,7 +155,7 @@ export class ManualCluster {
   }
 
   /** Lets a request arrive once more. Its second reply is ignored. */
-  duplicate(message: Message): void {
+  duplicateIfRequest(message: Message): void {
     if (message.reply !== null) return;
     this.inFlightMessages.push({ ...message, call: { ...message.call, isSettled: true } });
   }
@@ -172,11 +175,11 @@ export class ManualCluster {
     return this.runOnServer(id, (server) => server.propose(...commands));
   }
 
-  changeMembership(id: MemberId, change: ConfigurationChange): ChangeResult {
+  changeMembership(id: MemberId, change: ConfigurationChange): MembershipProposalResult {
     return this.runOnServer(id, (server) => server.changeMembership(change));
   }
 
-  transferLeadership(id: MemberId, to: MemberId | null = null): TransferResult {
+  transferLeadership(id: MemberId, to: MemberId | null = null): LeaderTransferStartResult {
     return this.runOnServer(id, (server) => server.transferLeadership(to));
   }
 
@@ -199,8 +202,8 @@ export class ManualCluster {
     this.runOnServer(id, (server) => server.fillDisk());
   }
 
-  freeDiskSpace(id: MemberId): void {
-    this.runOnServer(id, (server) => server.freeDiskSpace());
+  recoverFromFullDisk(id: MemberId): void {
+    this.runOnServer(id, (server) => server.recoverFromFullDisk());
   }
 
   /**
@@ -210,7 +213,10 @@ export class ManualCluster {
    */
   replaceDisk(id: MemberId): LogPosition | null {
     assert(this.#crashedIds.has(id), `server ${id} is up`);
-    const configuration = defined(this.configurationAgreedByOthers(id), "one configuration on all others");
+    const configuration = requireDefined(
+      this.configurationAgreedByOthers(id),
+      "one configuration on all others",
+    );
     const hardState = hardStateAfterDiskLoss(this.#highestTermExcept(id), id);
     this.server(id).disk.replaceWithEmpty(hardState, configuration);
     return hardState.abstainsUntil;
@@ -224,11 +230,12 @@ export class ManualCluster {
     const others = this.servers.filter((server) => server.id !== id);
     for (const { status } of others) {
       const { configuration } = status;
-      const has = (server: ManualServer): boolean => memberOf(configuration, server.id) !== null;
+      const has = (server: ManualServer): boolean => findMemberById(configuration, server.id) !== null;
       const agree = others
         .filter(has)
         .every((other) => isSameConfiguration(other.status.configuration, configuration));
-      if (agree && memberOf(configuration, id) !== null && configuration.length > 1) return configuration;
+      if (agree && findMemberById(configuration, id) !== null && configuration.length > 1)
+        return configuration;
     }
     return null;
   }
@@ -266,8 +273,8 @@ export class ManualCluster {
     for (const asked of this.#unansweredCalls) {
       for (const call of asked.values()) if (call.from === id) call.isSettled = true;
     }
-    const unanswered = [...this.#unansweredCallsAt(id).values()];
-    this.#unansweredCallsAt(id).clear();
+    const unanswered = [...this.#unansweredCallsReceivedBy(id).values()];
+    this.#unansweredCallsReceivedBy(id).clear();
     for (const call of unanswered) this.reportCallLost(call);
   }
 

@@ -1,4 +1,4 @@
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import type { LogWrite, PendingDiskWrites } from "../../engine/raft/batch.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, Term } from "../../engine/raft/entry.ts";
@@ -13,7 +13,7 @@ type WriteBatch = PendingDiskWrites & { readonly sequence: number };
 export class ManualDisk {
   hardState: HardState;
   /** The index and term of the log entry just before `entries[0]`. */
-  logBase: LogPosition;
+  positionBeforeFirstEntry: LogPosition;
   entries: Entry[];
   snapshot: LogPosition;
   /** The configuration at the snapshot. */
@@ -27,7 +27,7 @@ export class ManualDisk {
 
   constructor({ hardState, log, snapshot, configuration }: PersistentState) {
     this.hardState = hardState;
-    this.logBase = log.base;
+    this.positionBeforeFirstEntry = log.base;
     this.entries = [...log.entries];
     this.snapshot = snapshot;
     this.snapshotConfiguration = configuration;
@@ -43,18 +43,23 @@ export class ManualDisk {
   }
 
   get lastIndex(): LogIndex {
-    return this.logBase.index + this.entries.length;
+    return this.positionBeforeFirstEntry.index + this.entries.length;
   }
 
   /** What a starting server recovers. */
   get recoveredState(): PersistentState {
-    const { hardState, logBase, entries, snapshot, snapshotConfiguration } = this;
-    return { hardState, log: { base: logBase, entries }, snapshot, configuration: snapshotConfiguration };
+    const { hardState, positionBeforeFirstEntry, entries, snapshot, snapshotConfiguration } = this;
+    return {
+      hardState,
+      log: { base: positionBeforeFirstEntry, entries },
+      snapshot,
+      configuration: snapshotConfiguration,
+    };
   }
 
   /** Returns the entry at `index`, or null. */
   entryAt(index: LogIndex): Entry | null {
-    return this.entries[index - this.logBase.index - 1] ?? null;
+    return this.entries[index - this.positionBeforeFirstEntry.index - 1] ?? null;
   }
 
   /** Returns whether the entry is durable, in the log or as part of the snapshot. */
@@ -72,7 +77,7 @@ export class ManualDisk {
   flush(count: number): number {
     const done = this.#pendingBatches.splice(0, count);
     for (const step of done.flatMap((group) => this.#atomicStepsOfBatch(group))) step();
-    return defined(done.at(-1), "a pending group").sequence;
+    return requireDefined(done.at(-1), "a pending group").sequence;
   }
 
   /**
@@ -100,7 +105,7 @@ export class ManualDisk {
 
   get #logReachesSnapshot(): boolean {
     const { index, term } = this.snapshot;
-    return index === this.logBase.index || this.entryAt(index)?.term === term;
+    return index === this.positionBeforeFirstEntry.index || this.entryAt(index)?.term === term;
   }
 
   /** Returns the steps of a write batch in the order that batch.ts requires: the hard state, then the log. */
@@ -135,8 +140,11 @@ export class ManualDisk {
   }
 
   #truncate(from: LogIndex): void {
-    assert(from > this.logBase.index && from <= this.lastIndex, `truncates ${from} of ${this.lastIndex}`);
-    this.entries.length = from - this.logBase.index - 1;
+    assert(
+      from > this.positionBeforeFirstEntry.index && from <= this.lastIndex,
+      `truncates ${from} of ${this.lastIndex}`,
+    );
+    this.entries.length = from - this.positionBeforeFirstEntry.index - 1;
   }
 
   #configurationAt(index: LogIndex): Configuration {
@@ -146,7 +154,10 @@ export class ManualDisk {
   }
 
   #receivedSnapshotConfigAt(index: LogIndex): Configuration {
-    return defined(this.receivedSnapshotConfigs.get(index), `a snapshot at ${index} that was sent here`);
+    return requireDefined(
+      this.receivedSnapshotConfigs.get(index),
+      `a snapshot at ${index} that was sent here`,
+    );
   }
 
   #saveSnapshot(snapshot: LogPosition, configuration: Configuration): void {
@@ -164,11 +175,11 @@ export class ManualDisk {
     const last = this.entryAt(through);
     if (last === null) return;
     this.entries = this.entries.filter(({ index }) => index > through);
-    this.logBase = { index: through, term: last.term };
+    this.positionBeforeFirstEntry = { index: through, term: last.term };
   }
 
   #reset(base: LogPosition): void {
-    this.logBase = base;
+    this.positionBeforeFirstEntry = base;
     this.entries = [];
   }
 }

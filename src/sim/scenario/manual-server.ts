@@ -3,8 +3,8 @@
  * returns. Writes become durable only with `persist`. Each call checks the server's invariants, and that no message
  * acknowledges anything that is not durable.
  */
-import { assert, defined, unreachable } from "../../base/assert.ts";
-import type { Batch, OutgoingReply, OutgoingRequest, ReadId, RpcId } from "../../engine/raft/batch.ts";
+import { assert, requireDefined, unreachable } from "../../base/assert.ts";
+import type { ReadyBatch, OutgoingReply, OutgoingRequest, ReadId, RpcId } from "../../engine/raft/batch.ts";
 import {
   type Configuration,
   type ConfigurationChange,
@@ -14,13 +14,13 @@ import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts
 import type { RaftEvent } from "../../engine/raft/event.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import { stateViolations, stateTransitionViolations } from "../checks/raft/raft-invariants.ts";
-import type { ChangeResult } from "../../engine/raft/membership.ts";
+import type { MembershipProposalResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
 import { Raft } from "../../engine/raft/raft.ts";
 import type { RaftStatus } from "../../engine/raft/status.ts";
 import { LOG_ORIGIN, type LogPosition } from "../../engine/raft/snapshot-position.ts";
-import type { TransferResult } from "../../engine/raft/transfer.ts";
+import type { LeaderTransferStartResult } from "../../engine/raft/transfer.ts";
 import { textCommand } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
 import { ManualDisk } from "./manual-disk.ts";
@@ -54,7 +54,7 @@ function defaultOptions(id: MemberId): RaftOptions {
     maxBatchEntries: 100,
     maxBatchBytes: 1_000_000,
     maxInflight: 8,
-    maxCommittedPerBatch: 1000,
+    maxEntriesPerApplyBatch: 1000,
     randomInt: (min) => min,
   };
 }
@@ -64,14 +64,14 @@ export class ManualServer {
   readonly disk: ManualDisk;
   /** The sent requests that `drainOutbox` has not returned yet, oldest first. */
   outbox: OutgoingRequest[] = [];
-  readonly replies = new Map<RpcId, Reply>();
+  readonly sentReplies = new Map<RpcId, Reply>();
   readonly events: RaftEvent[] = [];
   /** The index of the last entry that was applied, or that the installed snapshot contains. */
   appliedIndex: LogIndex;
   /** All entries that the Raft core has reported as committed since the server started. */
   committedEntries: Entry[] = [];
   /** The read index of each finished read; null if leadership could not be confirmed. */
-  readonly readIndices = new Map<ReadId, LogIndex | null>();
+  readonly finishedReadIndices = new Map<ReadId, LogIndex | null>();
 
   readonly #options: RaftOptions;
   #raft: Raft;
@@ -118,7 +118,7 @@ export class ManualServer {
     const result = inputs(this.#raft);
     do {
       this.processBatch(this.#raft.takeBatch());
-    } while (this.#raft.hasMoreCommitted);
+    } while (this.#raft.hasCommittedEntriesToDeliver);
     const after = this.status;
     const [violation] = [
       ...stateViolations(after, (index) => this.#raft.termAt(index)),
@@ -138,7 +138,7 @@ export class ManualServer {
    * Passes a request to the Raft core, and must be called inside `runTurn`. Returns the id under which the reply will
    * appear in `replies`.
    */
-  submitRequest(raft: Raft, request: Request): RpcId {
+  passIncomingRequestToCore(raft: Raft, request: Request): RpcId {
     const rpc = this.#nextRpcId;
     this.#nextRpcId += 1;
     this.#unansweredRequests.set(rpc, request);
@@ -160,16 +160,16 @@ export class ManualServer {
     );
   }
 
-  changeMembership(change: ConfigurationChange): ChangeResult {
+  changeMembership(change: ConfigurationChange): MembershipProposalResult {
     return this.runTurn((raft) => raft.changeConfiguration(change));
   }
 
-  transferLeadership(to: MemberId | null = null): TransferResult {
+  transferLeadership(to: MemberId | null = null): LeaderTransferStartResult {
     return this.runTurn((raft) => raft.transferLeadership(to));
   }
 
   /**
-   * Starts a linearizable read, whose read index must be at least `floor`. Returns the read's key in `readIndices`, or
+   * Starts a linearizable read, whose read index must be at least `floor`. Returns the read's key in `finishedReadIndices`, or
    * null if the server is not the leader.
    */
   read(floor: LogIndex = this.status.commitIndex): ReadId | null {
@@ -190,14 +190,14 @@ export class ManualServer {
     return this.runTurn((raft) => raft.compact({ index, term }, through));
   }
 
-  /** Reports a full disk to the Raft core. No write becomes durable until `freeDiskSpace` is called. */
+  /** Reports a full disk to the Raft core. No write becomes durable until `recoverFromFullDisk` is called. */
   fillDisk(): void {
     this.disk.isFull = true;
     this.runTurn((raft) => raft.setDiskFull(true));
   }
 
   /** Makes the pending writes durable, then reports free disk space to the core. */
-  freeDiskSpace(): void {
+  recoverFromFullDisk(): void {
     this.disk.isFull = false;
     this.persist();
     this.runTurn((raft) => raft.setDiskFull(false));
@@ -236,7 +236,7 @@ export class ManualServer {
     return new Raft(this.#options, this.disk.recoveredState);
   }
 
-  protected processBatch(batch: Batch): void {
+  protected processBatch(batch: ReadyBatch): void {
     this.events.push(...batch.events);
     for (const outgoing of batch.requests) {
       this.#checkOutgoingRequest(outgoing);
@@ -244,12 +244,15 @@ export class ManualServer {
     }
     for (const outgoing of batch.replies) {
       this.#checkOutgoingReply(outgoing);
-      this.replies.set(outgoing.rpc, outgoing.reply);
+      this.sentReplies.set(outgoing.rpcId, outgoing.reply);
     }
-    for (const { readId, readIndex } of batch.readOutcomes) {
-      const floor = defined(this.#minReadIndexByReadId.get(readId), `read ${readId}, which is not pending`);
+    for (const { readId, readIndex } of batch.readIndexOutcomes) {
+      const floor = requireDefined(
+        this.#minReadIndexByReadId.get(readId),
+        `read ${readId}, which is not pending`,
+      );
       this.#minReadIndexByReadId.delete(readId);
-      this.readIndices.set(readId, readIndex);
+      this.finishedReadIndices.set(readId, readIndex);
       const fresh = readIndex === null || readIndex >= floor;
       assert(fresh, `server ${this.id}: a stale read at ${readIndex}, after ${floor} was committed`);
     }
@@ -279,9 +282,12 @@ export class ManualServer {
     if (request.kind === "requestVote" && !request.preVote) this.#checkVoteIsDurable(request.term, this.id);
   }
 
-  #checkOutgoingReply({ rpc, reply }: OutgoingReply): void {
-    const request = defined(this.#unansweredRequests.get(rpc), `a reply to the unknown rpc ${rpc}`);
-    this.#unansweredRequests.delete(rpc);
+  #checkOutgoingReply({ rpcId, reply }: OutgoingReply): void {
+    const request = requireDefined(
+      this.#unansweredRequests.get(rpcId),
+      `a reply to the unknown rpc ${rpcId}`,
+    );
+    this.#unansweredRequests.delete(rpcId);
     if (request.kind === "requestVote" && request.preVote) return;
     // With a full disk, a server may send refusals in a term that is not durable, because a refusal promises nothing.
     const termIsDurable =

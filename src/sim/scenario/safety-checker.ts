@@ -2,7 +2,7 @@ import { assert } from "../../base/assert.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
-import { isSameEntry, LogMatchingChecker } from "../checks/raft/log-matching.ts";
+import { haveSamePayload, LogMatchingChecker } from "../checks/raft/log-matching.ts";
 import type { ManualServer } from "./manual-server.ts";
 
 interface CommittedEntry {
@@ -24,7 +24,7 @@ export class SafetyChecker {
   readonly #appliedCountByServer = new Map<MemberId, number>();
 
   /** The number of terms that had a leader. */
-  get termsWithLeaderCount(): number {
+  get countOfTermsWithLeader(): number {
     return this.#leaderByTerm.size;
   }
 
@@ -34,7 +34,7 @@ export class SafetyChecker {
     this.#checkVote(changed);
     this.#checkLogMatching(changed);
     this.#checkStateMachineSafety(changed, servers);
-    this.#checkOnePendingConfigChange(changed);
+    this.#checkAtMostOnePendingConfigChange(changed);
     for (const server of servers) this.#checkLeaderCompleteness(server);
   }
 
@@ -153,7 +153,7 @@ export class SafetyChecker {
   }
 
   /** Checks that a leader whose no-op is committed has at most one uncommitted membership change (M1 and M2 in RULES.md). */
-  #checkOnePendingConfigChange(server: ManualServer): void {
+  #checkAtMostOnePendingConfigChange(server: ManualServer): void {
     const { id, status } = server;
     const { role, commitIndex, noopIndex, configurationIndex } = status;
     if (role !== "leader" || commitIndex < (noopIndex ?? Infinity) || configurationIndex <= commitIndex)
@@ -179,5 +179,5 @@ export class SafetyChecker {
 }
 
 function hasSameTermAndPayload(a: Entry | null | undefined, b: Entry): boolean {
-  return a?.term === b.term && isSameEntry(a, b);
+  return a?.term === b.term && haveSamePayload(a, b);
 }

@@ -1,4 +1,4 @@
-import { assert, defined } from "../../base/assert.ts";
+import { assert, requireDefined } from "../../base/assert.ts";
 import { type Configuration, initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftEvent, StepDownReason } from "../../engine/raft/event.ts";
@@ -43,7 +43,7 @@ class ElectionTimers {
   readonly #configuredTimeoutTicks: number[];
   readonly #elapsedTicks: number[];
   /** The timeout with which each server's election timer was last reset, indexed by server id. */
-  readonly #runningTimeoutTicks: number[] = [];
+  readonly #timeoutTicksAtLastReset: number[] = [];
   /**
    * The server whose Raft core is executing. A core does not identify itself when it asks for a new election timeout,
    * so this field tells which timer to reset. It is null during setup, when the servers ask in id order.
@@ -57,27 +57,30 @@ class ElectionTimers {
     this.#elapsedTicks = timeouts.map(() => 0);
   }
 
-  resetExecutingServerTimer(): number {
+  resetTimerAndGetTimeoutTicks(): number {
     const id = this.executingServerId ?? this.#createdServerCount;
     if (this.executingServerId === null) this.#createdServerCount += 1;
     this.#elapsedTicks[id] = 0;
-    this.#runningTimeoutTicks[id] = defined(this.#configuredTimeoutTicks[id], `a timeout of server ${id}`);
-    return this.#runningTimeoutTicks[id];
+    this.#timeoutTicksAtLastReset[id] = requireDefined(
+      this.#configuredTimeoutTicks[id],
+      `a timeout of server ${id}`,
+    );
+    return this.#timeoutTicksAtLastReset[id];
   }
 
   remainingTicks(id: MemberId): number {
-    return Math.max(0, (this.#runningTimeoutTicks[id] ?? 0) - this.elapsedTicks(id));
+    return Math.max(0, (this.#timeoutTicksAtLastReset[id] ?? 0) - this.elapsedTicks(id));
   }
 
   /** Adds a timer for the server that is created next. */
-  add(timeout: number): void {
+  addTimerForNextServer(timeout: number): void {
     assertValidElectionTimeout(timeout);
     this.#configuredTimeoutTicks.push(timeout);
     this.#elapsedTicks.push(0);
     this.executingServerId = this.#elapsedTicks.length - 1;
   }
 
-  set(id: MemberId, timeout: number): void {
+  configureTimeoutTicks(id: MemberId, timeout: number): void {
     assertValidElectionTimeout(timeout);
     this.#configuredTimeoutTicks[id] = timeout;
   }
@@ -88,7 +91,7 @@ class ElectionTimers {
 
   /** Ticks since the timer was reset. */
   elapsedTicks(id: MemberId): number {
-    return defined(this.#elapsedTicks[id], `a clock of server ${id}`);
+    return requireDefined(this.#elapsedTicks[id], `a clock of server ${id}`);
   }
 }
 
@@ -110,19 +113,19 @@ export class ScenarioCluster extends ManualCluster {
   readonly initialConfiguration: Configuration;
   readonly #electionTimers: ElectionTimers;
   readonly #pausedDisks = new Set<MemberId>();
-  #scriptedCalls: Message["call"][] = [];
+  #callsInjectedByScript: Message["call"][] = [];
   /** Whether to add every sent message to the output. */
   isTracing = false;
   observer: ScenarioObserver | null = null;
   /** The current tick within `run`, counted from 1. It is null when `run` is not executing. */
-  #currentRunTick: number | null = null;
+  #tickWithinRunCommand: number | null = null;
 
   constructor({ serverCount, electionTimeoutTicks, options, initialServerStates }: ScenarioSpec) {
     const clocks = new ElectionTimers(electionTimeoutTicks);
     const timing = {
       electionTimeoutMinTicks: ELECTION_TIMEOUT_MIN_TICKS,
       electionTimeoutMaxTicks: ELECTION_TIMEOUT_MAX_TICKS,
-      randomInt: () => clocks.resetExecutingServerTimer(),
+      randomInt: () => clocks.resetTimerAndGetTimeoutTicks(),
     };
     super({
       size: serverCount,
@@ -140,7 +143,9 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   addEventLine(line: string): void {
-    this.#eventLines.push(this.#currentRunTick === null ? line : `tick ${this.#currentRunTick}: ${line}`);
+    this.#eventLines.push(
+      this.#tickWithinRunCommand === null ? line : `tick ${this.#tickWithinRunCommand}: ${line}`,
+    );
   }
 
   isUp(id: MemberId): boolean {
@@ -152,7 +157,7 @@ export class ScenarioCluster extends ManualCluster {
     const messagesBefore = this.inFlightMessages.length;
     const eventsBefore = server.events.length;
     const wasLeader = this.isUp(id) && server.status.role === "leader";
-    const answeredBefore = server.readIndices.size;
+    const answeredBefore = server.finishedReadIndices.size;
     this.#electionTimers.executingServerId = id;
     const result = super.runOnServer(id, () => {
       const outcome = action(server);
@@ -160,7 +165,7 @@ export class ScenarioCluster extends ManualCluster {
       return outcome;
     });
     for (const event of server.events.slice(eventsBefore)) this.#logEvent(id, event, wasLeader);
-    for (const [read, readIndex] of [...server.readIndices].slice(answeredBefore)) {
+    for (const [read, readIndex] of [...server.finishedReadIndices].slice(answeredBefore)) {
       this.addEventLine(
         `${id} ${readIndex === null ? `cannot confirm read ${read}` : `confirms read ${read} at index ${readIndex}`}`,
       );
@@ -171,7 +176,7 @@ export class ScenarioCluster extends ManualCluster {
 
   #logEvent(id: MemberId, event: RaftEvent, wasLeader: boolean): void {
     if (event.kind === "truncated") {
-      this.addEventLine(`${id} removes ${rangeText(event.from, event.lastIndex)}`);
+      this.addEventLine(`${id} removes ${entryRangeText(event.from, event.lastIndex)}`);
     } else if (event.kind === "refused") {
       this.addEventLine(`${id} refuses leader ${event.leaderId} of term ${event.term}: ${event.why}`);
     } else if (event.kind === "compacted") {
@@ -188,7 +193,7 @@ export class ScenarioCluster extends ManualCluster {
       this.addEventLine(`${id} continues to lead: ${event.to} did not take over`);
     } else if (event.kind === "becameFollower" && wasLeader) {
       this.addEventLine(`${id} steps down: ${STEP_DOWN_TEXTS[event.reason]}`);
-    } else if (event.kind === "becameLeader" && this.#currentRunTick !== null) {
+    } else if (event.kind === "becameLeader" && this.#tickWithinRunCommand !== null) {
       this.addEventLine(`${id} leads term ${event.term}`);
     }
   }
@@ -203,12 +208,12 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   override join(id: MemberId, leader: ManualServer): void {
-    if (id === this.servers.length) this.#electionTimers.add(DEFAULT_ELECTION_TICKS);
+    if (id === this.servers.length) this.#electionTimers.addTimerForNextServer(DEFAULT_ELECTION_TICKS);
     super.join(id, leader);
   }
 
   setElectionTimeout(id: MemberId, timeout: number): void {
-    this.#electionTimers.set(id, timeout);
+    this.#electionTimers.configureTimeoutTicks(id, timeout);
   }
 
   /** Returns the ticks until the election timer of a server runs out. */
@@ -238,11 +243,15 @@ export class ScenarioCluster extends ManualCluster {
 
   /** Advances the time of all servers, and delivers everything within each tick. */
   run(ticks: number): void {
-    for (this.#currentRunTick = 1; this.#currentRunTick <= ticks; this.#currentRunTick += 1) {
+    for (
+      this.#tickWithinRunCommand = 1;
+      this.#tickWithinRunCommand <= ticks;
+      this.#tickWithinRunCommand += 1
+    ) {
       for (const { id } of this.runningServers) this.tick(id);
       this.deliverAllAmong(this.servers.map((server) => server.id));
     }
-    this.#currentRunTick = null;
+    this.#tickWithinRunCommand = null;
   }
 
   /** Delivers messages between these servers until none are left. Other messages stay in flight. */
@@ -290,7 +299,7 @@ export class ScenarioCluster extends ManualCluster {
   sendScriptedRequest(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
     const call = { from: SCRIPT_SENDER_ID, to: id, request, isSettled: false };
-    this.#scriptedCalls.push(call);
+    this.#callsInjectedByScript.push(call);
     this.deliver({ call, from: SCRIPT_SENDER_ID, to: id, reply: null });
   }
 
@@ -305,7 +314,7 @@ export class ScenarioCluster extends ManualCluster {
 
   /** Crashes a server. Only its `keep` oldest pending writes become durable. */
   crashAfterPartialFlush(id: MemberId, keep: number): void {
-    for (const call of this.#scriptedCalls) if (call.to === id) call.isSettled = true;
+    for (const call of this.#callsInjectedByScript) if (call.to === id) call.isSettled = true;
     this.crash(id);
     const { disk } = this.server(id);
     if (keep > 0) disk.flush(keep);
@@ -327,6 +336,6 @@ const STEP_DOWN_TEXTS: Readonly<Record<StepDownReason, string>> = {
   removed: "it was removed from the cluster",
 };
 
-function rangeText(from: number, to: number): string {
+function entryRangeText(from: number, to: number): string {
   return from === to ? `entry ${from}` : `entries ${from}..${to}`;
 }

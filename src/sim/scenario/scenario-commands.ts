@@ -1,4 +1,8 @@
-import type { ChangeRefusal, Configuration, ConfigurationChange } from "../../engine/raft/configuration.ts";
+import type {
+  MembershipChangeRefusal,
+  Configuration,
+  ConfigurationChange,
+} from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
@@ -16,7 +20,13 @@ import {
   ScenarioArguments,
 } from "./scenario-arguments.ts";
 import { DEFAULT_ELECTION_TICKS, ScenarioCluster, type ScenarioSpec } from "./scenario-cluster.ts";
-import { groupServersByText, type LogRow, logTable, messageText, statusText } from "./scenario-text.ts";
+import {
+  formatLinePerDistinctText,
+  type LogRow,
+  formatLogTable,
+  messageText,
+  statusText,
+} from "./scenario-text.ts";
 
 /** Runs the commands of one scenario. scenario.ts describes them. */
 export class ScenarioCommands {
@@ -53,7 +63,7 @@ export class ScenarioCommands {
     const changed = new Map(
       [...statusTextsByServer(cluster)].filter(([id, text]) => before.get(id) !== text),
     );
-    return [...cluster.takeEventLines(), ...groupServersByText(changed), ...shown];
+    return [...cluster.takeEventLines(), ...formatLinePerDistinctText(changed), ...shown];
   }
 
   #runSetupCommand(name: string, args: ScenarioArguments): void {
@@ -173,7 +183,7 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
     for (const message of selectedMessages(cluster, args)) cluster.dropMessage(message);
   },
   copy(cluster, args) {
-    for (const message of selectedMessages(cluster, args)) cluster.duplicate(message);
+    for (const message of selectedMessages(cluster, args)) cluster.duplicateIfRequest(message);
   },
   settle(cluster, args) {
     const ids = args.takeOptional();
@@ -230,7 +240,7 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
     for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.fillDisk(id);
   },
   "free-space"(cluster, args) {
-    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.freeDiskSpace(id);
+    for (const id of parseIdsOrAll(cluster, args.takeRequired("the ids"))) cluster.recoverFromFullDisk(id);
   },
   "replace-disk"(cluster, args) {
     const id = takeServerId(args);
@@ -244,17 +254,23 @@ const COMMANDS: Readonly<Record<string, CommandHandler>> = {
   },
   status(cluster, args) {
     const ids = parseIdsOrAll(cluster, args.takeOptional() ?? "all");
-    return groupServersByText(new Map([...statusTextsByServer(cluster)].filter(([id]) => ids.includes(id))));
+    return formatLinePerDistinctText(
+      new Map([...statusTextsByServer(cluster)].filter(([id]) => ids.includes(id))),
+    );
   },
   log(cluster, args) {
     const ids = parseIdsOrAll(cluster, args.takeOptional() ?? "all");
-    return logTable(ids.map((id) => logRow(cluster, id)));
+    return formatLogTable(ids.map((id) => logRow(cluster, id)));
   },
   disk(cluster, args) {
     return parseIdsOrAll(cluster, args.takeOptional() ?? "all").map((id) => {
-      const { hardState, logBase, lastIndex, snapshot, pendingBatchCount } = cluster.server(id).disk;
+      const { hardState, positionBeforeFirstEntry, lastIndex, snapshot, pendingBatchCount } =
+        cluster.server(id).disk;
       const vote = hardState.votedFor === null ? "no vote" : `vote ${hardState.votedFor}`;
-      const range = logBase.index === 0 ? `${lastIndex}` : `${lastIndex} from ${logBase.index + 1} on`;
+      const range =
+        positionBeforeFirstEntry.index === 0
+          ? `${lastIndex}`
+          : `${lastIndex} from ${positionBeforeFirstEntry.index + 1} on`;
       return [
         `${id}: term ${hardState.currentTerm}, ${vote}, log ${range}`,
         ...(snapshot.index === 0 ? [] : [`snapshot ${snapshot.index}`]),
@@ -280,7 +296,7 @@ function abstentionText(until: LogPosition | null): string {
   return until === null ? "" : `, abstains until its log reaches ${until.index}(${until.term})`;
 }
 
-const MEMBERSHIP_REFUSAL_TEXTS: Readonly<Record<ChangeRefusal, string>> = {
+const MEMBERSHIP_REFUSAL_TEXTS: Readonly<Record<MembershipChangeRefusal, string>> = {
   notReady: "its no-op is not on enough servers",
   inProgress: "the previous change is not committed",
   transferring: "it is transferring leadership",
@@ -395,9 +411,16 @@ function logRow(cluster: ScenarioCluster, id: MemberId): LogRow {
   const { status, log, disk } = cluster.server(id);
   const isUp = cluster.isUp(id);
   if (!isUp) {
-    const { logBase, entries, lastIndex } = disk;
-    return { id, isUp, baseIndex: logBase.index, entries, durableIndex: lastIndex, commitIndex: 0 };
+    const { positionBeforeFirstEntry, entries, lastIndex } = disk;
+    return {
+      serverId: id,
+      isUp,
+      baseIndex: positionBeforeFirstEntry.index,
+      entries,
+      durableIndex: lastIndex,
+      commitIndex: 0,
+    };
   }
   const { firstLogIndex, durableIndex, commitIndex } = status;
-  return { id, isUp, baseIndex: firstLogIndex - 1, entries: log, durableIndex, commitIndex };
+  return { serverId: id, isUp, baseIndex: firstLogIndex - 1, entries: log, durableIndex, commitIndex };
 }

@@ -66,7 +66,7 @@ export function replyText(reply: Reply): string {
     case "appendEntriesReply": {
       const disk = reply.diskFull ? ", disk full" : "";
       if (reply.success) return `append accepted, term ${reply.term}${disk}`;
-      return `append refused, term ${reply.term}${conflictText(reply.conflict)}${disk}`;
+      return `append refused, term ${reply.term}${appendConflictText(reply.conflict)}${disk}`;
     }
     case "installSnapshotReply":
       return `snapshot ${reply.success ? "accepted" : "refused"}, term ${reply.term}`;
@@ -77,7 +77,7 @@ export function replyText(reply: Reply): string {
   }
 }
 
-function conflictText(conflict: Conflict | null): string {
+function appendConflictText(conflict: Conflict | null): string {
   if (conflict === null) return "";
   const { index, term } = conflict;
   return term === 0 ? `, log ends at ${index - 1}` : `, term ${term} begins at ${index}`;
@@ -90,7 +90,7 @@ function conflictText(conflict: Conflict | null): string {
 export function statusText(status: RaftStatus | null, created: Configuration): string {
   if (status === null) return "down";
   const { votedFor, lastLogIndex, durableIndex, commitIndex, snapshotIndex, diskFull } = status;
-  const { configuration, transferTo } = status;
+  const { configuration, leaderTransferTarget } = status;
   const durable = durableIndex < lastLogIndex ? ` (${durableIndex} durable)` : "";
   return [
     roleText(status),
@@ -99,7 +99,7 @@ export function statusText(status: RaftStatus | null, created: Configuration): s
     ...(commitIndex === 0 ? [] : [`commit ${commitIndex}`]),
     ...(snapshotIndex === 0 ? [] : [`snapshot ${snapshotIndex}`]),
     ...(diskFull ? ["disk full"] : []),
-    ...(transferTo === null ? [] : [`transferring to ${transferTo}`]),
+    ...(leaderTransferTarget === null ? [] : [`transferring to ${leaderTransferTarget}`]),
     ...(isSameConfiguration(configuration, created) ? [] : [configurationText(configuration)]),
   ].join(", ");
 }
@@ -110,14 +110,14 @@ function roleText({ role, leaderId }: RaftStatus): string {
 }
 
 /** Returns one line per distinct text, prefixed with the ids of the servers that share it, as in `0 2: text`. */
-export function groupServersByText(texts: ReadonlyMap<MemberId, string>): readonly string[] {
+export function formatLinePerDistinctText(texts: ReadonlyMap<MemberId, string>): readonly string[] {
   const groups = Map.groupBy(texts, ([, text]) => text);
   return Array.from(groups, ([text, members]) => `${members.map(([id]) => id).join(" ")}: ${text}`);
 }
 
 /** A server's line in a table of logs. */
 export interface LogRow {
-  readonly id: MemberId;
+  readonly serverId: MemberId;
   readonly isUp: boolean;
   /** The index of the last entry that log compaction has discarded. */
   readonly baseIndex: LogIndex;
@@ -127,7 +127,7 @@ export interface LogRow {
 }
 
 /** Formats the servers' logs as a table, with one row per server and one column per log index. */
-export function logTable(rows: readonly LogRow[]): readonly string[] {
+export function formatLogTable(rows: readonly LogRow[]): readonly string[] {
   const texts = rows.map(({ baseIndex, entries, durableIndex }) => [
     ...Array.from({ length: baseIndex }, () => "~"),
     ...entries.map((entry) => `${entryText(entry)}${entry.index > durableIndex ? "?" : ""}`),
@@ -141,8 +141,8 @@ export function logTable(rows: readonly LogRow[]): readonly string[] {
   };
   return [
     line("index", indices, 0),
-    ...rows.map(({ id, isUp, commitIndex }, i) =>
-      line(`${id}${isUp ? "" : " down"}`, texts[i] ?? [], commitIndex),
+    ...rows.map(({ serverId, isUp, commitIndex }, i) =>
+      line(`${serverId}${isUp ? "" : " down"}`, texts[i] ?? [], commitIndex),
     ),
   ];
 }

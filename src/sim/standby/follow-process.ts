@@ -4,7 +4,7 @@ import { raftKvErrorOrRethrow } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
 import { SourceRateLimiter } from "../../standby/rpc/budget.ts";
-import type { ClusterAccess } from "../../standby/rpc/link.ts";
+import type { ClusterLinkOptions } from "../../standby/rpc/link.ts";
 import type { FollowDependencies } from "../../standby/dependencies.ts";
 import { createMemoryScratchFile } from "../backup/sim-archive.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
@@ -15,14 +15,14 @@ import { STUB_CLUSTER_SECRET } from "../world/rpc/system.ts";
 export const STANDBY_AGENT_HOST = "follow";
 const PORT_PROBE_TIMEOUT_MS = 1000;
 
-export type FollowCommand = (parts: FollowDependencies) => Promise<unknown>;
+export type FollowCommandFunction = (parts: FollowDependencies) => Promise<unknown>;
 
 export class FollowCommandProcess {
   hasEnded = false;
   hasSucceeded = false;
   readonly #simProcess: SimProcess;
 
-  constructor(source: ClusterSite, standby: ClusterSite, name: string, command: FollowCommand) {
+  constructor(source: ClusterSite, standby: ClusterSite, name: string, command: FollowCommandFunction) {
     const { timeline, fail } = source.environment;
     this.#simProcess = new SimProcess(timeline, 1, () => {});
     const parts = createFollowDependencies(source, standby, name, this.#simProcess);
@@ -51,7 +51,7 @@ function createFollowDependencies(
   const { network } = source;
   const { random, recordTraceEvent } = source.environment;
   const dialer = new SimDialer(network, { host: STANDBY_AGENT_HOST, clock }, null);
-  const sideOf = (name: ClusterAccess["name"], { machines }: ClusterSite): ClusterAccess => ({
+  const sideOf = (name: ClusterLinkOptions["name"], { machines }: ClusterSite): ClusterLinkOptions => ({
     name,
     addresses: random.shuffle(machines).map(({ address }) => address),
     dialer: new Authenticator({ dialer, secretPath: null }, STUB_CLUSTER_SECRET).privilegedDialer,
@@ -79,6 +79,6 @@ function createFollowDependencies(
       return isCut ? "unknown" : state;
     },
     newAgentId: () => random.int(1, 2 ** 31),
-    newTokenKey: () => String(random.int(1, 2 ** 31)).padStart(43, "s"),
+    generateAuthTokenKey: () => String(random.int(1, 2 ** 31)).padStart(43, "s"),
   };
 }

@@ -7,7 +7,7 @@ import type { SourceAndStandby } from "./site-pair.ts";
 /** A fault that calls `write` and then replaces the source cluster's disks, so that the written data is lost. */
 type WriteLossFault = (source: ClusterSite, write: () => Promise<void>) => Promise<void>;
 
-export const rollBackSource: WriteLossFault = async ({ machines }, write) => {
+export const rollBackSourceClusterDisks: WriteLossFault = async ({ machines }, write) => {
   const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
   await write();
   for (const [machine, copy] of copies) {
@@ -32,7 +32,7 @@ export const wipeSource: WriteLossFault = async (source, write) => {
 export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): Promise<void> {
   const { source, workload, checker } = pair;
   const { random } = source.environment;
-  await pair.endReloadAndCatchUp();
+  await pair.stopReloadThenAwaitCatchUp();
   await loss(source, async () => {
     await workload.sendRandomWrites();
     // Lose at least three revisions, because up to two may be lease expiries. The same leases can expire again after
@@ -53,7 +53,7 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   await workload.sendRandomWrites();
   if (random.chance(0.7)) {
     await workload.writeUntilRevision(checker.standbyRevision + 2);
-    if (random.chance(0.7)) await hideLossByCompaction(pair);
+    if (random.chance(0.7)) await compactToHideLostWrites(pair);
   }
   const isHeld = await source.pollUntil(() => {
     pair.ensureAgentRunning();
@@ -70,7 +70,7 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
  * Compacts the source, to make its loss of writes harder to detect. Compaction removes the revision at which the
  * standby would compare the two clusters. Each compaction also raises the source's log index.
  */
-async function hideLossByCompaction({ source, workload }: SourceAndStandby): Promise<void> {
+async function compactToHideLostWrites({ source, workload }: SourceAndStandby): Promise<void> {
   source.traceOperatorAction("compacts the new history");
   for (let left = source.environment.random.pick([1, 20]); left > 0; left--) await workload.compact();
 }

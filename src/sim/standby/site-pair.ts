@@ -4,48 +4,54 @@ import { SourceRateLimiter, type SourceLoadLimits } from "../../standby/rpc/budg
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { ClusterSite } from "../lifecycle/site.ts";
-import { FollowCommandProcess, type FollowCommand } from "./follow-process.ts";
-import { SourceLoadChecker } from "./source-meter.ts";
+import { FollowCommandProcess, type FollowCommandFunction } from "./follow-process.ts";
+import { SourceTrafficChecker } from "./source-meter.ts";
 import { StandbyChecker } from "./standby-checker.ts";
 import { StandbyWorkload } from "./workload.ts";
-import { reloadStandbyFromSource, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
+import { reloadStandbyFromSource, SOURCE_MAY_HAVE_LOST_KEYS_MESSAGE } from "../../standby/loading.ts";
 
 export class SourceAndStandby {
   readonly source: ClusterSite;
   readonly standby: ClusterSite;
   readonly checker: StandbyChecker;
-  readonly sourceLoadChecker: SourceLoadChecker;
+  readonly sourceTrafficChecker: SourceTrafficChecker;
   readonly workload: StandbyWorkload;
   /** Whether the source has lost writes since the standby last caught up. */
   hasDiverged = false;
-  #hasReloadingAgent = false;
-  readonly #followProcesses: FollowCommandProcess[] = [];
+  #hasAgentWithReloadFlag = false;
+  readonly #startedFollowProcesses: FollowCommandProcess[] = [];
   readonly #agents: StandbyAgent[] = [];
 
   constructor(source: ClusterSite, outcomes: OutcomeCounts) {
     this.source = source;
     this.standby = new ClusterSite(source.environment, source.machines.length, source);
     this.checker = new StandbyChecker(source, this.standby);
-    this.sourceLoadChecker = new SourceLoadChecker(source, this.checker);
+    this.sourceTrafficChecker = new SourceTrafficChecker(source, this.checker);
     this.workload = new StandbyWorkload(source, this.standby, this.checker, outcomes);
   }
 
-  startCommand(name: string, command: FollowCommand): FollowCommandProcess {
+  startCommand(name: string, command: FollowCommandFunction): FollowCommandProcess {
     return new FollowCommandProcess(this.source, this.standby, name, command);
   }
 
   startAgent(reloads: boolean = false, allowance: Partial<SourceLoadLimits> = {}): void {
-    this.#hasReloadingAgent ||= reloads;
-    const process = this.startCommand(`agent${this.#followProcesses.length}`, async (parts) => {
+    this.#hasAgentWithReloadFlag ||= reloads;
+    const process = this.startCommand(`agent${this.#startedFollowProcesses.length}`, async (parts) => {
       if (reloads) await reloadStandbyFromSource(parts);
-      const budget = new SourceRateLimiter(parts.clock, { ...parts.source.budget.loadLimits, ...allowance });
-      this.sourceLoadChecker.maxBacklogBytesByAgent.set(parts.clock, budget.loadLimits.maxWatchBacklogBytes);
+      const budget = new SourceRateLimiter(parts.clock, {
+        ...parts.source.budget.sourceLoadLimits,
+        ...allowance,
+      });
+      this.sourceTrafficChecker.backlogLimitBytesByAgent.set(
+        parts.clock,
+        budget.sourceLoadLimits.maxWatchBacklogBytes,
+      );
       const agent = new StandbyAgent({ ...parts, source: { ...parts.source, budget } });
       await agent.initializeStandby();
       this.#agents.push(agent);
       await agent.run();
     });
-    this.#followProcesses.push(process);
+    this.#startedFollowProcesses.push(process);
   }
 
   async stopOrKillAgents(): Promise<void> {
@@ -56,20 +62,20 @@ export class SourceAndStandby {
   }
 
   killAgents(): void {
-    this.#hasReloadingAgent = false;
+    this.#hasAgentWithReloadFlag = false;
     this.#agents.length = 0;
     this.source.traceOperatorAction("kills the agents");
-    for (const process of this.#followProcesses.splice(0)) process.kill();
+    for (const process of this.#startedFollowProcesses.splice(0)) process.kill();
   }
 
   /** Starts an agent if none runs, as a service manager does. */
   ensureAgentRunning(allowance?: Partial<SourceLoadLimits>): void {
-    if (this.#followProcesses.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
+    if (this.#startedFollowProcesses.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
   }
 
   /** Stops any agent that was started with --reload, then waits until the standby has caught up. */
-  async endReloadAndCatchUp(): Promise<void> {
-    if (this.#hasReloadingAgent) await this.stopOrKillAgents();
+  async stopReloadThenAwaitCatchUp(): Promise<void> {
+    if (this.#hasAgentWithReloadFlag) await this.stopOrKillAgents();
     await this.waitForStandbyCatchUp();
   }
 
@@ -86,7 +92,9 @@ export class SourceAndStandby {
       checker.isStandbyInSync;
     const hasCaughtUp = await source.pollUntil(async () => {
       this.ensureAgentRunning();
-      if (checker.storedNotes?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
+      if (
+        checker.storedNotes?.fault.includes(this.hasDiverged ? "--reload" : SOURCE_MAY_HAVE_LOST_KEYS_MESSAGE)
+      ) {
         await this.stopOrKillAgents();
         this.startAgent(true);
         await source.pollUntil(isCurrent, 20_000);

@@ -21,7 +21,7 @@ const ALARM_ENUM_VALUES = { activate: 1, deactivate: 2, noSpace: 1 } as const;
  */
 export async function letStandbyFallFarBehind(pair: SourceAndStandby): Promise<void> {
   const { workload, checker } = pair;
-  await pair.endReloadAndCatchUp();
+  await pair.stopReloadThenAwaitCatchUp();
   await pair.stopOrKillAgents();
   const { snapshotLoadCount, standbyRevision } = checker;
   await workload.writeUntilRevision(standbyRevision + INJECTED_LAG_REVISIONS);
@@ -38,21 +38,21 @@ export async function letStandbyFallFarBehind(pair: SourceAndStandby): Promise<v
 
 /** Kills each agent when it requests a snapshot, as an out-of-memory kill would. The requests must stay rate-limited. */
 export async function crashLoopAgent(pair: SourceAndStandby): Promise<void> {
-  const { source, workload, checker, sourceLoadChecker } = pair;
-  await pair.endReloadAndCatchUp();
+  const { source, workload, checker, sourceTrafficChecker } = pair;
+  await pair.stopReloadThenAwaitCatchUp();
   await pair.stopOrKillAgents();
   await workload.writeUntilRevision(checker.standbyRevision + 2);
   await workload.compact();
-  const before = sourceLoadChecker.snapshotRequestTimesMs.length;
-  sourceLoadChecker.onSnapshotRequested = () => pair.killAgents();
+  const before = sourceTrafficChecker.snapshotRequestTimesMs.length;
+  sourceTrafficChecker.onSnapshotRequested = () => pair.killAgents();
   for (
     const endMs = source.clock.nowMs() + CRASH_LOOP_DURATION_MS;
     source.clock.nowMs() < endMs;
     await source.sleep(100)
   )
     pair.ensureAgentRunning({ maxThrottleDelayMs: CRASH_LOOP_DURATION_MS });
-  sourceLoadChecker.onSnapshotRequested = () => {};
-  const count = sourceLoadChecker.snapshotRequestTimesMs.length - before;
+  sourceTrafficChecker.onSnapshotRequested = () => {};
+  const count = sourceTrafficChecker.snapshotRequestTimesMs.length - before;
   check(
     "Source is spared",
     count <= MAX_SNAPSHOTS_IN_CRASH_LOOP,
@@ -60,15 +60,15 @@ export async function crashLoopAgent(pair: SourceAndStandby): Promise<void> {
   );
 }
 
-export async function simulateFullStandby(pair: SourceAndStandby): Promise<void> {
-  const { source, workload, sourceLoadChecker } = pair;
-  await pair.endReloadAndCatchUp();
+export async function simulateStandbyOutOfSpace(pair: SourceAndStandby): Promise<void> {
+  const { source, workload, sourceTrafficChecker } = pair;
+  await pair.stopReloadThenAwaitCatchUp();
   await pair.stopOrKillAgents();
   await changeNoSpaceAlarm(pair, ALARM_ENUM_VALUES.activate);
   await workload.sendRandomWrites();
   if (source.environment.random.chance(0.5)) await workload.compact();
   await source.sleep(500);
-  const before = sourceLoadChecker.callCount;
+  const before = sourceTrafficChecker.callCount;
   for (const lifeMs of [4000, 1000]) {
     pair.startAgent();
     await source.sleep(lifeMs);
@@ -76,8 +76,8 @@ export async function simulateFullStandby(pair: SourceAndStandby): Promise<void>
   }
   check(
     "Source is spared",
-    sourceLoadChecker.callCount === before,
-    () => `a full standby makes ${sourceLoadChecker.callCount - before} calls`,
+    sourceTrafficChecker.callCount === before,
+    () => `a full standby makes ${sourceTrafficChecker.callCount - before} calls`,
   );
   await changeNoSpaceAlarm(pair, ALARM_ENUM_VALUES.deactivate);
 }

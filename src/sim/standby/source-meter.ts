@@ -11,15 +11,15 @@ import { STANDBY_AGENT_HOST } from "./follow-process.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
 const MAX_SNAPSHOT_BURST = 4;
-const SUSTAINED_SNAPSHOT_INTERVAL_MS = 5000;
+const MIN_AVERAGE_SNAPSHOT_INTERVAL_MS = 5000;
 /**
  * The check estimates a new watch's backlog as this many bytes for each revision that the watch starts behind the
  * source. The estimate must not exceed the agent's backlog limit.
  */
-const MIN_BACKLOG_BYTES_PER_REVISION = 512;
+const MIN_WATCH_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
 
-export class SourceLoadChecker {
+export class SourceTrafficChecker {
   /** The number of calls that all `raftkv follow` processes have made to the source. */
   callCount = 0;
   /** When agents have asked for snapshots. */
@@ -29,7 +29,7 @@ export class SourceLoadChecker {
    * Each agent's limit on its watch backlog, in bytes. The key is the clock object that identifies the agent's process.
    * Short-lived commands have no entry.
    */
-  readonly maxBacklogBytesByAgent: WeakMap<object, number> = new WeakMap();
+  readonly backlogLimitBytesByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: ClusterSite;
   /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */
   readonly #lastWatchByProcess = new WeakMap<object, ArrivedCall>();
@@ -64,7 +64,7 @@ export class SourceLoadChecker {
     );
     const behind = revision - (request?.integer(WATCH_FIELD_NUMBERS.startRevision) ?? 0);
     const isNear =
-      behind * MIN_BACKLOG_BYTES_PER_REVISION <= (this.maxBacklogBytesByAgent.get(caller.clock) ?? Infinity);
+      behind * MIN_WATCH_BYTES_PER_REVISION <= (this.backlogLimitBytesByAgent.get(caller.clock) ?? Infinity);
     check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
     if (callState.isOver) return;
     const isAlone = this.#lastWatchByProcess.get(caller.clock)?.callState.isOver ?? true;
@@ -73,11 +73,11 @@ export class SourceLoadChecker {
   }
 
   #checkSnapshotRate({ caller }: ArrivedCall): void {
-    if (!this.maxBacklogBytesByAgent.has(caller.clock)) return;
+    if (!this.backlogLimitBytesByAgent.has(caller.clock)) return;
     const nowMs = this.#source.clock.nowMs();
     const total = this.snapshotRequestTimesMs.push(nowMs);
     for (const [at, timeMs] of this.snapshotRequestTimesMs.entries()) {
-      const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / SUSTAINED_SNAPSHOT_INTERVAL_MS);
+      const allowed = MAX_SNAPSHOT_BURST + Math.ceil((nowMs - timeMs) / MIN_AVERAGE_SNAPSHOT_INTERVAL_MS);
       check("Source is spared", total - at <= allowed, () => {
         return `the agents ask for ${total - at} snapshots in ${Math.round(nowMs - timeMs)} ms`;
       });

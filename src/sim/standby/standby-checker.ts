@@ -4,10 +4,10 @@
  */
 import { CORRUPT_ALARM } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
-import { UNKNOWN_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { FALLBACK_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
-import { raftCodecOf } from "../../net/wire/definition.ts";
+import { codecOfNativeMessage } from "../../net/wire/definition.ts";
 import type { StandbyNotes } from "../../net/wire/wire.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
@@ -29,7 +29,7 @@ export class StandbyChecker {
   snapshotLoadCount = 0;
   /** The standby's latest revision. It is no longer updated once a takeover makes the standby writable. */
   standbyRevision = 0;
-  isOpenForWrites = false;
+  isStandbyOpenForWrites = false;
   /** The time at which a takeover made the standby writable, and the TTL of each lease at that time. */
   leasesAtTakeover: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
   /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
@@ -51,8 +51,8 @@ export class StandbyChecker {
    * lowest auth revision at which the source had that state. The second maps each state of the users to the highest
    * such auth revision.
    */
-  readonly #minAuthRevisionByKeyState = new Map<string, number>();
-  readonly #maxAuthRevisionByUserState = new Map<string, number>();
+  readonly #minAuthRevisionBySerializedKeys = new Map<string, number>();
+  readonly #maxAuthRevisionBySerializedUsers = new Map<string, number>();
   /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestSourceRevision = 0;
   /** The standby's state hash at each sampled log index. All standby members must compute the same hash. */
@@ -76,10 +76,10 @@ export class StandbyChecker {
   }
 
   checkServedKeys(host: string, revision: number, versions: readonly ComparedKeyFields[]): void {
-    this.#checkSourceHadKeys(host, serializeVersions(revision, versions));
+    this.#checkKeysMatchSomeSourceState(host, serializeVersions(revision, versions));
   }
 
-  #checkSourceHadKeys(host: string, keys: string): void {
+  #checkKeysMatchSomeSourceState(host: string, keys: string): void {
     check(
       "Standby is true",
       this.#seenSourceKeyStates.has(keys),
@@ -114,13 +114,13 @@ export class StandbyChecker {
   #recordSourceState(state: KvStateMachine): void {
     const [keys, users, { revision }] = [serializeKeys(state), serializeUsers(state), state.auth];
     this.#seenSourceKeyStates.add(keys);
-    this.#minAuthRevisionByKeyState.set(
+    this.#minAuthRevisionBySerializedKeys.set(
       keys,
-      Math.min(revision, this.#minAuthRevisionByKeyState.get(keys) ?? Infinity),
+      Math.min(revision, this.#minAuthRevisionBySerializedKeys.get(keys) ?? Infinity),
     );
-    this.#maxAuthRevisionByUserState.set(
+    this.#maxAuthRevisionBySerializedUsers.set(
       users,
-      Math.max(revision, this.#maxAuthRevisionByUserState.get(users) ?? 0),
+      Math.max(revision, this.#maxAuthRevisionBySerializedUsers.get(users) ?? 0),
     );
     for (const { id, ttlSeconds } of state.store.leases.all())
       this.#seenSourceLeases.add(`${id}:${ttlSeconds}`);
@@ -140,14 +140,14 @@ export class StandbyChecker {
         () => `${host} differs at entry ${index}`,
       );
     }
-    if (!standby.isOpen) this.#checkSourceHadKeys(host, serializeKeys(state));
-    if (index <= this.#lastCheckedEntry.index || this.isOpenForWrites) return;
+    if (!standby.isOpen) this.#checkKeysMatchSomeSourceState(host, serializeKeys(state));
+    if (index <= this.#lastCheckedEntry.index || this.isStandbyOpenForWrites) return;
     const [step, content] = [`${standby.agent} ${standby.sequence}`, serializeState(state)];
     const isPassive = step !== this.#lastCheckedEntry.step || content === this.#lastCheckedEntry.content;
     check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
     this.#lastCheckedEntry = { index, step, content };
-    [this.snapshotLoadCount, this.isOpenForWrites] = [standby.loads, standby.isOpen];
-    const notes = raftCodecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
+    [this.snapshotLoadCount, this.isStandbyOpenForWrites] = [standby.loads, standby.isOpen];
+    const notes = codecOfNativeMessage("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
     this.#checkStoredProgress(notes, state.revision, content);
     if (!standby.isOpen && standby.loads > 0) this.#checkUsers(state, notes);
     this.storedNotes = notes;
@@ -170,18 +170,18 @@ export class StandbyChecker {
     if (state.revision === this.standbyRevision && this.storedNotes?.awaitsUsers !== true) return;
     const users = serializeUsers(state);
     const isCurrent =
-      (this.#maxAuthRevisionByUserState.get(users) ?? 0) >=
-      (this.#minAuthRevisionByKeyState.get(serializeKeys(state)) ?? 0);
+      (this.#maxAuthRevisionBySerializedUsers.get(users) ?? 0) >=
+      (this.#minAuthRevisionBySerializedKeys.get(serializeKeys(state)) ?? 0);
     check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 
   #checkLeases({ store }: KvStateMachine): void {
     const ttls = new Map(Array.from(store.leases.all(), ({ id, ttlSeconds }) => [id, ttlSeconds]));
     for (const [id, ttl] of ttls) {
-      const isTrue = ttl === UNKNOWN_LEASE_TTL_SECONDS || this.#seenSourceLeases.has(`${id}:${ttl}`);
+      const isTrue = ttl === FALLBACK_LEASE_TTL_SECONDS || this.#seenSourceLeases.has(`${id}:${ttl}`);
       check("Leases", isTrue, () => `lease ${id} never had a TTL of ${ttl} s at the source`);
     }
-    if (this.isOpenForWrites) this.leasesAtTakeover = { atMs: this.#standby.clock.nowMs(), ttls };
+    if (this.isStandbyOpenForWrites) this.leasesAtTakeover = { atMs: this.#standby.clock.nowMs(), ttls };
   }
 
   /**
@@ -228,7 +228,7 @@ export class StandbyChecker {
 function computeStateHash(state: KvStateMachine): string {
   const hashing = state.startHashing();
   let hash: string | null = null;
-  while (hash === null) hash = hashing.step();
+  while (hash === null) hash = hashing.advanceAndGetHashIfDone();
   hashing.release();
   return hash;
 }

@@ -11,8 +11,8 @@ import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
 import { STANDBY_AGENT_HOST } from "./follow-process.ts";
-import { letStandbyFallFarBehind, simulateFullStandby, crashLoopAgent } from "./source-load-faults.ts";
-import { wipeSource, loseWrites, rollBackSource } from "./lost-writes.ts";
+import { letStandbyFallFarBehind, simulateStandbyOutOfSpace, crashLoopAgent } from "./source-load-faults.ts";
+import { wipeSource, loseWrites, rollBackSourceClusterDisks } from "./lost-writes.ts";
 import { SourceAndStandby } from "./site-pair.ts";
 import { TakeoverScenarios } from "./takeovers.ts";
 
@@ -78,7 +78,7 @@ export class StandbyFaultRounds {
       for (const disk of disks) disk.capacityBytes = Infinity;
     },
     loadDisturbed: async () => {
-      await this.#reloadUntil((machine) => this.#hasPartialSnapshotLoad(machine));
+      await this.#reloadStandbyUntil((machine) => this.#hasPartialSnapshotLoad(machine));
       await this.#faultInjectors[
         this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
       ]();
@@ -86,7 +86,7 @@ export class StandbyFaultRounds {
     rejoinDuringLoad: async () => {
       const { standby } = this.#clusters;
       if (standby.machines.length === 1) return;
-      await this.#reloadUntil((machine) => this.#hasPartialSnapshotLoad(machine));
+      await this.#reloadStandbyUntil((machine) => this.#hasPartialSnapshotLoad(machine));
       // Take snapshots while the reload is in progress. The rejoining member then receives the partly copied data in a
       // snapshot, instead of through the log.
       await Promise.all(
@@ -105,7 +105,7 @@ export class StandbyFaultRounds {
     stagedPartDamaged: async () => {
       // Skip a single-member standby, which has no second copy to repair from.
       if (this.#clusters.standby.machines.length === 1) return;
-      await this.#reloadUntil((machine) => this.#damageSnapshotLoadChunk(machine));
+      await this.#reloadStandbyUntil((machine) => this.#tryDamageFirstStagedChunk(machine));
       await this.#clusters.waitForStandbyCatchUp();
     },
     compactionMissed: async () => {
@@ -115,9 +115,9 @@ export class StandbyFaultRounds {
     },
     farBehind: () => letStandbyFallFarBehind(this.#clusters),
     followerLoops: () => crashLoopAgent(this.#clusters),
-    standbyFull: () => simulateFullStandby(this.#clusters),
+    standbyFull: () => simulateStandbyOutOfSpace(this.#clusters),
     sourceRestored: () => loseWrites(this.#clusters, restoreSiteFromBackup),
-    sourceRolledBack: () => loseWrites(this.#clusters, rollBackSource),
+    sourceRolledBack: () => loseWrites(this.#clusters, rollBackSourceClusterDisks),
     sourceEmptied: () => loseWrites(this.#clusters, wipeSource),
   };
 
@@ -131,7 +131,7 @@ export class StandbyFaultRounds {
   }
 
   /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
-  async #reloadUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
+  async #reloadStandbyUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
     const { standby, checker } = this.#clusters;
     await this.#clusters.stopOrKillAgents();
     this.#clusters.startAgent(true);
@@ -152,7 +152,7 @@ export class StandbyFaultRounds {
    * Overwrites with zeros the first chunk of data that an unfinished --reload has stored on this machine. Returns false
    * if the chunk is not on disk yet.
    */
-  #damageSnapshotLoadChunk(machine: SimMachine): boolean {
+  #tryDamageFirstStagedChunk(machine: SimMachine): boolean {
     const part = machine.isServing && this.#clusters.checker.stateMachines.get(machine)?.store.staged.read(0);
     if (!part) return false;
     for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {

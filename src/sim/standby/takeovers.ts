@@ -15,7 +15,11 @@ import type { TakeoverFault } from "../faults/fault-kinds.ts";
 import type { SimMachine } from "../lifecycle/machine.ts";
 import { etcdRequest } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import { STANDBY_AGENT_HOST, type FollowCommand, type FollowCommandProcess } from "./follow-process.ts";
+import {
+  STANDBY_AGENT_HOST,
+  type FollowCommandFunction,
+  type FollowCommandProcess,
+} from "./follow-process.ts";
 import type { SourceAndStandby } from "./site-pair.ts";
 
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
@@ -25,9 +29,9 @@ const DETECT_LIFTED_FENCE_TIMEOUT_MS = 10_000;
 const SOURCE_RESTART_DELAYS_MS = [1000, 1000, 5000, 25_000] as const;
 const PARTITION_DURATION_MS = 4000;
 
-const abortTakeoverCommand: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
+const abortTakeoverCommand: FollowCommandFunction = (parts) => abortTakeover(parts, new StandbyClient(parts));
 
-const planTakeoverCommand: FollowCommand = (parts) =>
+const runTakeoverPlanning: FollowCommandFunction = (parts) =>
   new Takeover(parts, new StandbyClient(parts), []).plan();
 
 export class TakeoverScenarios {
@@ -43,7 +47,7 @@ export class TakeoverScenarios {
   /** The text of the last plan that --source-is-lost printed. It states which writes are kept. */
   #lostSourcePlanText = "";
 
-  readonly #takeOverFromLostSource: FollowCommand = async (parts) => {
+  readonly #takeOverFromLostSource: FollowCommandFunction = async (parts) => {
     const plan = await planTakeoverOfLostSource(parts, new StandbyClient(parts));
     this.#lostSourcePlanText = plan.confirmationLines.join(" ") || this.#lostSourcePlanText;
     await plan.run(parts.log.info);
@@ -60,20 +64,20 @@ export class TakeoverScenarios {
     await workload.grantLongLivedLease();
     workload.mayChangeUsers = false;
     await this.#falselyDeclareSourceLost();
-    if (this.#shouldInjectFault("takeoverAborted", RECOVERABLE_FAULT_CHANCE)) await this.#abortTakeover();
-    if (this.#shouldInjectFault("stoppedTooEarly", RECOVERABLE_FAULT_CHANCE))
+    if (this.#decideAndRecordFault("takeoverAborted", RECOVERABLE_FAULT_CHANCE)) await this.#abortTakeover();
+    if (this.#decideAndRecordFault("stoppedTooEarly", RECOVERABLE_FAULT_CHANCE))
       await this.#stopSourceBeforeFence();
-    if (this.#shouldInjectFault("changedBehindFence", RECOVERABLE_FAULT_CHANCE))
+    if (this.#decideAndRecordFault("changedBehindFence", RECOVERABLE_FAULT_CHANCE))
       await this.#changeSourceWhileFenced();
-    if (this.#shouldInjectFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
-    if (this.#shouldInjectFault("fenceOutOfSight", 0.2)) await this.#liftFenceUnobserved();
-    await (this.#shouldInjectFault("sourceLost", 0.3)
+    if (this.#decideAndRecordFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
+    if (this.#decideAndRecordFault("fenceOutOfSight", 0.2)) await this.#liftFenceWhileAgentIsCutOff();
+    await (this.#decideAndRecordFault("sourceLost", 0.3)
       ? this.#loseSourceAndTakeOver()
       : this.#completeTakeover());
     await workload.checkAfterTakeover();
     await workload.checkLeaseTtlsWereReset();
     this.#takeoverProcess?.kill();
-    if (!checker.isDataLossAccepted && this.#shouldInjectFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
+    if (!checker.isDataLossAccepted && this.#decideAndRecordFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
       await this.#restartSourceAfterTakeover();
   }
 
@@ -170,7 +174,7 @@ export class TakeoverScenarios {
    * Cuts `raftkv follow` off from the source, then lifts the fence, writes a key and stops the source. The standby
    * lacks that key, so the takeover must fail.
    */
-  async #liftFenceUnobserved(): Promise<void> {
+  async #liftFenceWhileAgentIsCutOff(): Promise<void> {
     const { source, standby, workload } = this.#clusters;
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
     source.network.unreachableHostsBySender.set(
@@ -206,7 +210,11 @@ export class TakeoverScenarios {
     await source.sleep(source.environment.random.pick(SOURCE_RESTART_DELAYS_MS));
     await this.#startSource();
     await workload.renewLongLivedLease();
-    check("Takeover is safe", !checker.isOpenForWrites, () => "a restart of the source counts as its stop");
+    check(
+      "Takeover is safe",
+      !checker.isStandbyOpenForWrites,
+      () => "a restart of the source counts as its stop",
+    );
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
   }
 
@@ -226,7 +234,7 @@ export class TakeoverScenarios {
     for (const [name, command] of Object.entries({
       abort: abortTakeoverCommand,
       reload: reloadStandbyFromSource,
-      takeover: planTakeoverCommand,
+      takeover: runTakeoverPlanning,
     }))
       check(
         "Takeover is safe",
@@ -241,10 +249,10 @@ export class TakeoverScenarios {
     const { random } = source.environment;
     await this.#beginTakeover();
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
-    if (this.#shouldInjectFault("sourceRestarted")) await this.#restartSource();
+    if (this.#decideAndRecordFault("sourceRestarted")) await this.#restartSource();
     // The operator may wrongly confirm that the source has stopped, while one of its members is only partitioned away.
     this.#operatorConfirmsStop = random.chance(0.9);
-    const hidden = this.#shouldInjectFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
+    const hidden = this.#decideAndRecordFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
       ? random.pick(source.machines)
       : null;
     if (hidden !== null) source.isolatedHosts.add(hidden.host);
@@ -252,7 +260,7 @@ export class TakeoverScenarios {
       await (random.chance(0.5) ? machine.stop() : machine.kill());
       await source.sleep(random.intSkewedToMin(1, 500));
     }
-    if (this.#shouldInjectFault("takeoverKilled")) this.#takeoverProcess?.kill();
+    if (this.#decideAndRecordFault("takeoverKilled")) this.#takeoverProcess?.kill();
     if (random.chance(0.3)) {
       const machine = random.pick(standby.machines);
       machine.losePower();
@@ -269,9 +277,9 @@ export class TakeoverScenarios {
     if (hidden !== null && !this.#operatorConfirmsStop)
       await this.#runTakeoverUntil(
         "the takeover ends",
-        () => checker.isOpenForWrites || this.#takeoverProcess !== first,
+        () => checker.isStandbyOpenForWrites || this.#takeoverProcess !== first,
       );
-    await this.#runTakeoverUntil("the standby opens", () => checker.isOpenForWrites);
+    await this.#runTakeoverUntil("the standby opens", () => checker.isStandbyOpenForWrites);
   }
 
   async #loseSourceAndTakeOver(): Promise<void> {
@@ -306,7 +314,7 @@ export class TakeoverScenarios {
       .then(() => workload.sendRandomWrites())
       .catch(fail);
     await source.sleep(random.int(0, 2000));
-    if (this.#shouldInjectFault("takeoverKilled")) this.#takeoverProcess?.kill();
+    if (this.#decideAndRecordFault("takeoverKilled")) this.#takeoverProcess?.kill();
   }
 
   #runTakeoverUntil(what: string, holds: () => boolean): Promise<void> {
@@ -341,13 +349,13 @@ export class TakeoverScenarios {
   }
 
   /** Runs a command once, and resolves to whether it has succeeded. */
-  async #runCommandOnce(name: string, command: FollowCommand): Promise<boolean> {
+  async #runCommandOnce(name: string, command: FollowCommandFunction): Promise<boolean> {
     const attempt = this.#clusters.startCommand(name, command);
     await this.#clusters.standby.requireEventually(`the ${name} ends`, () => attempt.hasEnded);
     return attempt.hasSucceeded;
   }
 
-  #retryUntilSuccess(name: string, command: FollowCommand): Promise<void> {
+  #retryUntilSuccess(name: string, command: FollowCommandFunction): Promise<void> {
     let attempt = this.#clusters.startCommand(name, command);
     return this.#clusters.standby.requireEventually(`the ${name} succeeds`, () => {
       if (attempt.hasEnded && !attempt.hasSucceeded) attempt = this.#clusters.startCommand(name, command);
@@ -355,7 +363,7 @@ export class TakeoverScenarios {
     });
   }
 
-  #shouldInjectFault(kind: TakeoverFault, probability: number = 0.4): boolean {
+  #decideAndRecordFault(kind: TakeoverFault, probability: number = 0.4): boolean {
     const { source } = this.#clusters;
     const { random, settings, faultCounter } = source.environment;
     if (!settings.lifecycle?.includes(kind) || !random.chance(probability)) return false;

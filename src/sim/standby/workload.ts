@@ -1,6 +1,6 @@
 /** The clients of a standby simulation. They write to the source cluster, and check the standby's responses. */
 import { crc32 } from "node:zlib";
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { Field } from "../../base/protobuf/message-writer.ts";
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
@@ -20,7 +20,7 @@ import {
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { StandbyChecker } from "./standby-checker.ts";
 
-const ALL_KEYS_FIELDS: readonly Field[] = [
+const PROTO_FIELDS_SELECTING_ALL_KEYS: readonly Field[] = [
   [1, "\0"],
   [2, "\0"],
 ];
@@ -41,7 +41,7 @@ export class StandbyWorkload {
   /** The revision of the last acknowledged change. */
   #lastAcknowledgedRevision = 1;
   /** The request to the standby that was unanswered when the standby took over. It may rightly take effect. */
-  #requestRacingTakeover: SimEtcdRequest | null = null;
+  #unansweredRequestAtTakeover: SimEtcdRequest | null = null;
 
   constructor(source: ClusterSite, standby: ClusterSite, witness: StandbyChecker, outcomes: OutcomeCounts) {
     this.#checker = witness;
@@ -98,7 +98,7 @@ export class StandbyWorkload {
    * if the renewal succeeds after the standby has taken over.
    */
   async renewLongLivedLease(): Promise<void> {
-    const { isOpenForWrites } = this.#checker;
+    const { isStandbyOpenForWrites } = this.#checker;
     const answer = await this.#source.callEtcdApi(
       this.#source.machines[0],
       leaseKeepAliveRequest(LONG_LIVED_LEASE_ID),
@@ -106,7 +106,7 @@ export class StandbyWorkload {
     const isRenewed = typeof answer !== "string" && parseLeaseTtl(answer) > 0;
     check(
       "Leases",
-      !(isOpenForWrites && isRenewed),
+      !(isStandbyOpenForWrites && isRenewed),
       () => "the source renews a lease after the standby has opened",
     );
   }
@@ -117,10 +117,10 @@ export class StandbyWorkload {
    */
   async checkLeaseTtlsWereReset(): Promise<void> {
     const site = this.#standby;
-    const { atMs, ttls } = defined(this.#checker.leasesAtTakeover, "the standby has opened");
+    const { atMs, ttls } = requireDefined(this.#checker.leasesAtTakeover, "the standby has opened");
     for (const [id, ttl] of ttls) {
       const revocation = leaseRevokeRequest(id);
-      const racing = this.#requestRacingTakeover;
+      const racing = this.#unansweredRequestAtTakeover;
       if (racing?.method === revocation.method && racing.body.equals(revocation.body)) continue;
       await site.requireEventually(`the TTL of lease ${id} is known`, async () => {
         const answer = await site.callEtcdApi(
@@ -156,13 +156,13 @@ export class StandbyWorkload {
       const forbidden = random.pick([
         this.#randomWriteRequest(),
         leaseKeepAliveRequest(1n),
-        etcdRequest("KV/Range", ...ALL_KEYS_FIELDS),
+        etcdRequest("KV/Range", ...PROTO_FIELDS_SELECTING_ALL_KEYS),
       ]);
       const read = await site.callEtcdApi(
         machine,
-        etcdRequest("KV/Range", ...ALL_KEYS_FIELDS, [4, past], SERIALIZABLE_READ_FIELD),
+        etcdRequest("KV/Range", ...PROTO_FIELDS_SELECTING_ALL_KEYS, [4, past], SERIALIZABLE_READ_FIELD),
       );
-      if (witness.isOpenForWrites) return;
+      if (witness.isStandbyOpenForWrites) return;
       if (typeof read !== "string") {
         const versions = read
           .messages(2)
@@ -170,12 +170,12 @@ export class StandbyWorkload {
           .map((pair) => Object.assign(pair, { valueChecksum: crc32(pair.value) }));
         witness.checkServedKeys(machine.host, past || parseResponseHeader(read).revision, versions);
       }
-      this.#requestRacingTakeover = forbidden;
+      this.#unansweredRequestAtTakeover = forbidden;
       const isRefused = typeof (await site.callEtcdApi(machine, forbidden)) === "string";
-      if (!witness.isOpenForWrites) this.#requestRacingTakeover = null;
+      if (!witness.isStandbyOpenForWrites) this.#unansweredRequestAtTakeover = null;
       check(
         "Standby is passive",
-        isRefused || witness.isOpenForWrites,
+        isRefused || witness.isStandbyOpenForWrites,
         () => `${machine.host} serves ${forbidden.method}`,
       );
     }
@@ -187,7 +187,10 @@ export class StandbyWorkload {
     for (const machine of site.machines) {
       await site.requireEventually(`${machine.host} serves clients`, async () => {
         const put = await site.callEtcdApi(machine, etcdRequest("KV/Put", [1, "moved"]));
-        const read = await site.callEtcdApi(machine, etcdRequest("KV/Range", ...ALL_KEYS_FIELDS));
+        const read = await site.callEtcdApi(
+          machine,
+          etcdRequest("KV/Range", ...PROTO_FIELDS_SELECTING_ALL_KEYS),
+        );
         if (typeof put === "string" || typeof read === "string") return false;
         const values = new Set(read.messages(2).map((pair) => parseKeyValueFields(pair).value));
         const lost = this.permanentKeys.filter((key) => !values.has(key));

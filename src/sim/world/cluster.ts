@@ -1,8 +1,8 @@
 import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { Checks } from "../checks/checks.ts";
+import { InvariantCheckers } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
-import { bootstrapVersionOption } from "../settings.ts";
+import { firstClusterVersionOption } from "../settings.ts";
 import { SimNetwork } from "./network.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
 import { serverIdFromHost } from "./file-recovery.ts";
@@ -13,7 +13,7 @@ export interface SimCluster extends SimEnvironment {
   readonly network: SimNetwork;
   /** All servers, indexed by id: the initial members, then the spares. */
   readonly servers: readonly [SimServer, ...SimServer[]];
-  readonly checks: Checks;
+  readonly checks: InvariantCheckers;
   /** The limits on the revision history that each server keeps. Injected faults change these limits during a run. */
   readonly historyLimits: { revisions: number; bytes: number };
   readonly spaceLimits: { quotaBytes: number | null };
@@ -24,12 +24,12 @@ export function createCluster(environment: SimEnvironment, hooks: ServerHooks): 
   const { timeline, settings, random, faultCounter } = environment;
   const members = initialConfiguration(range(settings.servers));
   const { retryWindow, leaseSpeed } = settings;
-  const checks = new Checks({
+  const checks = new InvariantCheckers({
     timeline,
     initialConfiguration: members,
-    retryWindowCalls: retryWindow,
+    maxCallsInRetryWindow: retryWindow,
     leaseClockSpeedup: leaseSpeed,
-    ...bootstrapVersionOption(settings),
+    ...firstClusterVersionOption(settings),
   });
   const history = { ...settings.history };
   const space = { quotaBytes: null, maxIndexBytes: null };

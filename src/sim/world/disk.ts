@@ -1,14 +1,14 @@
 import {
   toBufferList,
-  type AppendFile,
+  type AppendableFile,
   type FileSystem,
   type FileLock,
-  type ReadFile,
+  type ReadableFile,
   type FileMetadata,
 } from "../../engine/storage/fs/file-system.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
-import { MemoryDisk, type FaultPlan, type FileOperation } from "./memory-file-system.ts";
+import { MemoryDisk, type FileFaultChooser, type FileOperation } from "./memory-file-system.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The directory in which each simulated server keeps its data. */
@@ -34,7 +34,7 @@ export class SimDisk {
    * disk, and later fsyncs succeed without writing them.
    */
   readonly #pathsWithFailedFsync = new Set<string>();
-  /** Whether an operation found the disk full since `fill`. */
+  /** Whether an operation found the disk full since `limitFreeSpaceTo`. */
   #hasReportedDiskFull = false;
   /** The number of files that the server's most recent process has open. */
   openFileCount = 0;
@@ -66,7 +66,7 @@ export class SimDisk {
     };
     const onRead = (): void => clock.block(this.blockingReadLatencyUs);
     return new DelayedFileSystem(
-      this.#disk.mount(this.#faultPlan),
+      this.#disk.mount(this.#chooseFault),
       delayed,
       this.#fsyncWrapper,
       onOpen,
@@ -75,7 +75,7 @@ export class SimDisk {
   }
 
   /** Direct access to the files, without latency or faults, for setup and for injecting damage. */
-  get directFileSystem(): FileSystem {
+  get faultFreeFileSystem(): FileSystem {
     return this.#disk.mount();
   }
 
@@ -103,14 +103,14 @@ export class SimDisk {
   }
 
   /** Fills the disk until `freeBytes` are left. With 0, even writes into the log's preallocated space fail. */
-  fill(freeBytes: number): void {
+  limitFreeSpaceTo(freeBytes: number): void {
     this.#hasReportedDiskFull = false;
     this.#disk.capacityBytes = this.#disk.usedBytes + freeBytes;
     this.#disk.isCopyOnWrite = this.#environment.random.chance(0.5);
     this.#disk.overwritesNeedSpace = this.#disk.isCopyOnWrite || freeBytes === 0;
   }
 
-  /** Uses up any space that has been freed since `fill`, as another program on the machine might. */
+  /** Uses up any space that has been freed since `limitFreeSpaceTo`, as another program on the machine might. */
   consumeFreedSpace(): void {
     this.#disk.capacityBytes = Math.min(this.#disk.capacityBytes, this.#disk.usedBytes);
   }
@@ -169,10 +169,10 @@ export class SimDisk {
     return disk;
   }
 
-  readonly #faultPlan: FaultPlan = (operation) => {
+  readonly #chooseFault: FileFaultChooser = (operation) => {
     const { name, path } = operation;
     this.#hooks.onOperation(operation);
-    if (name === "removeFile" && path.endsWith(".values") && this.directFileSystem.exists(path))
+    if (name === "removeFile" && path.endsWith(".values") && this.faultFreeFileSystem.exists(path))
       this.#environment.faultCounter.increment("segmentDeleted");
     const isSync = name === "append.sync" || name === "syncFile" || name === "syncDirectory";
     if (!isSync || !this.#environment.random.chance(this.settings.fsyncError)) return null;
@@ -210,11 +210,11 @@ function isNeededForRecovery(name: string): boolean {
  * Appends up to this size complete immediately, and larger ones asynchronously, as in os-file-system.ts. The limit is
  * lower here because simulated values are small.
  */
-const MAX_INSTANT_APPEND_BYTES = 512;
+const MAX_APPEND_BYTES_WITHOUT_DELAY = 512;
 
 type DelayWrapper = <T>(operation: () => Promise<T>) => Promise<T>;
 /** Called when a file was opened. Returns the function to call when it is closed. */
-type FileOpenListener = () => () => void;
+type FileOpenAndCloseListener = () => () => void;
 type FsyncWrapper = (path: string, sync: () => Promise<void>) => Promise<void>;
 
 /** A file system wrapper that adds latency. Each operation takes effect atomically when its delay ends. */
@@ -222,14 +222,14 @@ export class DelayedFileSystem implements FileSystem {
   readonly #inner: FileSystem;
   readonly #withLatency: DelayWrapper;
   readonly #fsyncWrapper: FsyncWrapper;
-  readonly #onFileOpened: FileOpenListener;
+  readonly #onFileOpened: FileOpenAndCloseListener;
   readonly #onRead: (path: string) => void;
 
   constructor(
     inner: FileSystem,
     delayed: DelayWrapper,
     sync: FsyncWrapper,
-    onOpen: FileOpenListener,
+    onOpen: FileOpenAndCloseListener,
     onRead: (path: string) => void,
   ) {
     this.#inner = inner;
@@ -248,8 +248,8 @@ export class DelayedFileSystem implements FileSystem {
   metadataOf(path: string): FileMetadata | null {
     return this.#inner.metadataOf(path);
   }
-  identityOf(path: string): string | null {
-    return this.#inner.identityOf(path);
+  uniqueFileIdOf(path: string): string | null {
+    return this.#inner.uniqueFileIdOf(path);
   }
   readFile(path: string): Promise<Uint8Array | null> {
     return this.#withLatency(() => this.#inner.readFile(path));
@@ -282,7 +282,7 @@ export class DelayedFileSystem implements FileSystem {
     return this.#withLatency(() => this.#inner.lock(path));
   }
 
-  async openRead(path: string): Promise<ReadFile | null> {
+  async openRead(path: string): Promise<ReadableFile | null> {
     const delayed = this.#withLatency;
     const file = await delayed(() => this.#inner.openRead(path));
     if (file === null) return null;
@@ -298,7 +298,7 @@ export class DelayedFileSystem implements FileSystem {
     };
   }
 
-  async openAppend(path: string, paddingBytes?: number): Promise<AppendFile> {
+  async openAppend(path: string, paddingBytes?: number): Promise<AppendableFile> {
     const delayed = this.#withLatency;
     const file = await delayed(() => this.#inner.openAppend(path, paddingBytes));
     const onClose = this.#onFileOpened();
@@ -307,7 +307,7 @@ export class DelayedFileSystem implements FileSystem {
         return file.size;
       },
       append: (data) =>
-        toBufferList(data).reduce((sum, { length }) => sum + length, 0) <= MAX_INSTANT_APPEND_BYTES
+        toBufferList(data).reduce((sum, { length }) => sum + length, 0) <= MAX_APPEND_BYTES_WITHOUT_DELAY
           ? file.append(data)
           : delayed(() => file.append(data)),
       pad: (byteLength) => file.pad(byteLength),

@@ -2,16 +2,16 @@
  * Runs the production code in server/lifecycle/ to join, rebuild or rejoin a `SimServer`, against the real handlers of
  * the other servers. File operations are instant here; crashes between them are tested in sim/lifecycle/.
  */
-import { serverHealth } from "../../api/http/member-health.ts";
+import { collectServerHealth } from "../../api/http/member-health.ts";
 import { Members } from "../../api/members.ts";
-import { serverStatus, type ServiceContext } from "../../api/native/key-value-service.ts";
-import { readFileHandler } from "../../api/peer/member-files.ts";
+import { serverStatus, type KeyValueServiceContext } from "../../api/native/key-value-service.ts";
+import { createReadFileRpcHandler } from "../../api/peer/member-files.ts";
 import { peerHandlers } from "../../api/peer/peer-service.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { isMarkedRetired, unmarkDamaged } from "../../engine/storage/rebuild/damage.ts";
+import { isMarkedAsEarlierIncarnation, unmarkDamaged } from "../../engine/storage/rebuild/damage.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
 import type { Engine } from "../../server/engine.ts";
@@ -19,15 +19,15 @@ import { createMemberComponents } from "../../server/server.ts";
 import { join } from "../../server/lifecycle/steps/joining.ts";
 import {
   rebuildIfDamaged,
-  replaceRetiredFiles,
-  type DamagedServer,
+  replaceFilesOfEarlierIncarnation,
+  type FileRepairContext,
 } from "../../server/lifecycle/steps/rebuilding.ts";
 import { rejoin } from "../../server/lifecycle/steps/rejoin.ts";
-import type { Checks } from "../checks/checks.ts";
+import type { InvariantCheckers } from "../checks/checks.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import { SimProcess } from "./process.ts";
 import type { RpcNetwork } from "./rpc/rpc-network.ts";
-import { PEER_PORT, simulatedOptions } from "./rpc/system.ts";
+import { PEER_PORT, simulatedServerOptions } from "./rpc/system.ts";
 import { CLUSTER_ID } from "./server-files.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
@@ -45,11 +45,11 @@ export class FileRecovery {
   readonly #id: MemberId;
   readonly #disk: SimDisk;
   readonly #network: RpcNetwork;
-  readonly #checks: Checks;
+  readonly #checks: InvariantCheckers;
   #currentAttempt: { readonly clock: SimProcess; readonly resolve: (hasFiles: boolean) => void } | null =
     null;
 
-  constructor(id: MemberId, disk: SimDisk, network: RpcNetwork, checks: Checks) {
+  constructor(id: MemberId, disk: SimDisk, network: RpcNetwork, checks: InvariantCheckers) {
     this.#id = id;
     this.#disk = disk;
     this.#network = network;
@@ -62,7 +62,7 @@ export class FileRecovery {
 
   /** Opens the RPC port through which this server helps other servers to join, rebuild or rejoin. */
   serveRecoveryRpcs(clock: SimProcess, { node, machine, capacity }: Engine, identity: ServerIdentity): void {
-    const { addresses, authenticator, fs, files, system } = this.#newDamagedServer(clock);
+    const { addresses, authenticator, fs, files, system } = this.#createRecoveryContext(clock);
     const context = {
       node,
       identity,
@@ -70,16 +70,16 @@ export class FileRecovery {
       authenticator,
       clock,
       members: new Members(node, machine, addresses, {}, identity),
-      health: () => serverHealth(node, machine, capacity),
+      health: () => collectServerHealth(node, machine, capacity),
       usage: () => null,
       vitals: () => null,
       uptimeAndPeerStats: () => ({ roundTrips: [] }),
-      readFile: readFileHandler(fs, files, CLUSTER_ID),
+      readFile: createReadFileRpcHandler(fs, files, CLUSTER_ID),
       checkPeer: () => ({}),
-    } as unknown as ServiceContext;
+    } as unknown as KeyValueServiceContext;
     const port = new RpcServer({
       transport: system.newGrpcServer,
-      queue: system.newTurnQueue(),
+      queue: system.newFairScheduler(),
     });
     const handlers: Partial<Handlers<"KeyValueStore">> = {
       ...peerHandlers(context),
@@ -104,7 +104,7 @@ export class FileRecovery {
   repair(): Promise<boolean> {
     return this.#runRecoveryProcess(async (server) => {
       const { fs, files, id } = server;
-      if (isMarkedRetired(fs, files)) return replaceRetiredFiles(server);
+      if (isMarkedAsEarlierIncarnation(fs, files)) return replaceFilesOfEarlierIncarnation(server);
       const needsOperator = await rebuildIfDamaged(server).then(
         () => !fs.exists(files.stateFile),
         (error: unknown) => {
@@ -114,7 +114,7 @@ export class FileRecovery {
       );
       if (!needsOperator) return unmarkDamaged(fs, files);
       await eraseServer(fs, STATE_DIRECTORY, id);
-      const members = this.#checks.configurations.committedConfiguration.filter(({ voter }) => voter);
+      const members = this.#checks.configurationTracker.committedConfiguration.filter(({ voter }) => voter);
       return rejoin(server, { clusterId: CLUSTER_ID, members });
     });
   }
@@ -130,7 +130,7 @@ export class FileRecovery {
     resolve(hasFiles);
   }
 
-  #runRecoveryProcess(work: (server: DamagedServer) => Promise<void>): Promise<boolean> {
+  #runRecoveryProcess(work: (server: FileRepairContext) => Promise<void>): Promise<boolean> {
     const { timeline, recordTraceEvent, fail } = this.#network.environment;
     const clock = new SimProcess(timeline, 1, () => {});
     const { promise, resolve } = Promise.withResolvers<boolean>();
@@ -145,12 +145,14 @@ export class FileRecovery {
       });
       this.endAttempt();
     };
-    clock.defer(() => void work(this.#newDamagedServer(clock)).then(() => this.endAttempt(true), failed));
+    clock.defer(
+      () => void work(this.#createRecoveryContext(clock)).then(() => this.endAttempt(true), failed),
+    );
     return promise;
   }
 
-  #newDamagedServer(clock: SimProcess): DamagedServer {
-    const [id, fs, stateDirectory] = [this.#id, this.#disk.directFileSystem, STATE_DIRECTORY];
+  #createRecoveryContext(clock: SimProcess): FileRepairContext {
+    const [id, fs, stateDirectory] = [this.#id, this.#disk.faultFreeFileSystem, STATE_DIRECTORY];
     const { servers, spares } = this.#network.environment.settings;
     const via = Array.from({ length: servers + spares }, (_, each) => ({
       id: each,
@@ -158,7 +160,7 @@ export class FileRecovery {
     }));
     const storage = { createFileSystem: () => fs, freeBytes: () => this.#disk.freeBytes };
     const options = {
-      ...simulatedOptions(this.#network, { host: hostOf(id), clock }, storage, null),
+      ...simulatedServerOptions(this.#network, { host: hostOf(id), clock }, storage, null),
       config: DEFAULT_CONFIG,
       id,
       stateDirectory,

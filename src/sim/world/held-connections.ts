@@ -1,9 +1,9 @@
 /**
- * Simulates the idle connection that each follower keeps open to detect its leader's crash (`Transport.openIdleConnection`). When the
+ * Simulates the idle connection that each follower keeps open to detect its leader's crash (`Transport.connectToDetectPeerExit`). When the
  * leader's process exits, the connection closes and new ones are refused. After a power loss or a cut link, the
  * follower normally sees nothing. Some cut links reject connections, as a firewall does, and so look like a crash.
  */
-import type { ConnectionEnd } from "../../engine/node/transport.ts";
+import type { DisconnectReason } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { SimProcess } from "./process.ts";
@@ -15,13 +15,13 @@ const CONNECT_TIMEOUT_US = 1_000_000;
 interface NetworkView {
   readonly isRunning: (id: MemberId) => boolean;
   readonly isLinkUp: (from: MemberId, to: MemberId) => boolean;
-  readonly latencyUs: () => number;
+  readonly randomLatencyUs: () => number;
 }
 
 interface IdleConnection {
   readonly from: MemberId;
   readonly to: MemberId;
-  readonly end: (end: ConnectionEnd, delayUs: number) => void;
+  readonly closeAfterDelay: (end: DisconnectReason, delayUs: number) => void;
 }
 
 export class SimIdleConnections {
@@ -30,29 +30,35 @@ export class SimIdleConnections {
   readonly #openConnections = new Set<IdleConnection>();
   readonly #poweredOffServers = new Set<MemberId>();
   /** The cut links that actively reject connections, as "from>to". */
-  readonly #rejectingLinks = new Set<string>();
+  readonly #linksRefusingConnections = new Set<string>();
 
   constructor(environment: Pick<SimEnvironment, "timeline" | "random">, links: NetworkView) {
     this.#environment = environment;
     this.#network = links;
   }
 
-  open(from: MemberId, process: SimProcess, to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
+  open(
+    from: MemberId,
+    process: SimProcess,
+    to: MemberId,
+    onEnd: (end: DisconnectReason) => void,
+  ): () => void {
     let isCancelled = false;
     const held: IdleConnection = {
       from,
       to,
-      end: (end, delayUs) => {
+      closeAfterDelay: (end, delayUs) => {
         this.#openConnections.delete(held);
         process.scheduleInput(delayUs, () => {
           if (!isCancelled) onEnd(end);
         });
       },
     };
-    if (this.#rejectingLinks.has(`${from}>${to}`)) held.end("refused", this.#network.latencyUs());
-    else if (!this.#isReachable(held)) held.end("failed", CONNECT_TIMEOUT_US);
+    if (this.#linksRefusingConnections.has(`${from}>${to}`))
+      held.closeAfterDelay("refused", this.#network.randomLatencyUs());
+    else if (!this.#isReachable(held)) held.closeAfterDelay("failed", CONNECT_TIMEOUT_US);
     else if (this.#network.isRunning(to)) this.#openConnections.add(held);
-    else held.end("refused", this.#network.latencyUs());
+    else held.closeAfterDelay("refused", this.#network.randomLatencyUs());
     return () => {
       isCancelled = true;
       this.#openConnections.delete(held);
@@ -78,14 +84,14 @@ export class SimIdleConnections {
     this.#poweredOffServers.add(id);
   }
 
-  cut(from: MemberId, to: MemberId): void {
+  maybeRefuseConnectionsOnLink(from: MemberId, to: MemberId): void {
     if (!this.#environment.random.chance(FIREWALL_REJECT_CHANCE)) return;
-    this.#rejectingLinks.add(`${from}>${to}`);
+    this.#linksRefusingConnections.add(`${from}>${to}`);
     this.#closeMatching((held) => held.from === from && held.to === to);
   }
 
   heal(): void {
-    this.#rejectingLinks.clear();
+    this.#linksRefusingConnections.clear();
   }
 
   #isReachable({ from, to }: IdleConnection): boolean {
@@ -96,6 +102,6 @@ export class SimIdleConnections {
 
   #closeMatching(isAffected: (held: IdleConnection) => boolean): void {
     for (const held of this.#openConnections)
-      if (isAffected(held)) held.end("closed", this.#network.latencyUs());
+      if (isAffected(held)) held.closeAfterDelay("closed", this.#network.randomLatencyUs());
   }
 }

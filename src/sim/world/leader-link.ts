@@ -1,11 +1,11 @@
-import { defined } from "../../base/assert.ts";
+import { requireDefined } from "../../base/assert.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import type {
-  Forward,
+  ForwardRequest,
   ForwardReply,
   LeaderLink,
-  LeaderRequest,
+  AskLeaderRequest,
   LeaderReply,
   NoReplyCause,
 } from "../../routing/leader-link.ts";
@@ -41,7 +41,7 @@ export class SimLeaderLink implements LeaderLink {
     this.#dependencies = parts;
   }
 
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
+  forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void {
     const writes = request.commands.length;
     this.#trace("forwards", { to, writes });
     this.#call(to, settle, (forwardHandler, reply: (reply: ForwardReply, mayRepeat: boolean) => void) => {
@@ -49,11 +49,15 @@ export class SimLeaderLink implements LeaderLink {
     });
   }
 
-  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
+  askLeader(
+    to: MemberId,
+    request: AskLeaderRequest,
+    settle: (reply: LeaderReply | NoReplyCause) => void,
+  ): void {
     this.#trace("asks the leader", { to, topic: request.topic });
     this.#call(to, settle, (forwardHandler, reply: (reply: LeaderReply, mayRepeat: boolean) => void) => {
       forwardHandler
-        .handleLeaderRequest(request)
+        .handleAskLeader(request)
         .then((answer) => reply(answer, answer.refusal === null), this.#dependencies.fail);
     });
   }
@@ -82,7 +86,7 @@ export class SimLeaderLink implements LeaderLink {
     const atHandler = (reply: Parameters<DeliverToLeader<R>>[1]): boolean => {
       const endpoint = network.endpointOf(to);
       endpoint?.process.scheduleInput(0, () =>
-        deliver(defined(endpoint.forwardHandler, "a server has a handler for forwarded calls"), reply),
+        deliver(requireDefined(endpoint.forwardHandler, "a server has a handler for forwarded calls"), reply),
       );
       return endpoint !== null;
     };

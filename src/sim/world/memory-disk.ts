@@ -23,7 +23,7 @@ type UnsyncedChange =
 /** Decides whether an unsynced change survives a power loss. It is called for the changes in a deterministic order. */
 export type SurvivesCrash = (unsynced: UnsyncedChange) => boolean;
 
-export type MemoryNode = MemoryFile | MemoryDirectory;
+export type MemoryFileOrDirectory = MemoryFile | MemoryDirectory;
 
 const NO_BYTES = new Uint8Array(0);
 
@@ -39,13 +39,13 @@ export class MemoryFile {
   readonly inode = nextInode++;
   readonly kind = "file";
   metadata: FileMetadata = DEFAULT_FILE_METADATA;
-  #cachedBytes = NO_BYTES;
+  #pageCacheContents = NO_BYTES;
   #size = 0;
   /**
-   * The synced contents, in the first `#durableSize` bytes. The array may be shared with `#cachedBytes`, because an
+   * The synced contents, in the first `#durableSize` bytes. The array may be shared with `#pageCacheContents`, because an
    * append does not modify existing bytes.
    */
-  #durableBytes = NO_BYTES;
+  #durableContents = NO_BYTES;
   #durableSize = 0;
   /** The first byte at which the page cache may differ from the disk. */
   #firstDirtyOffset = 0;
@@ -56,32 +56,36 @@ export class MemoryFile {
 
   /** Returns a copy of up to `maxBytes` bytes from `offset`. It is shorter only at the end of the file. */
   read(offset = 0, maxBytes = this.#size): Uint8Array {
-    return this.#cachedBytes.slice(offset, Math.min(offset + maxBytes, this.#size));
+    return this.#pageCacheContents.slice(offset, Math.min(offset + maxBytes, this.#size));
   }
 
   append(data: Uint8Array): void {
-    this.#cachedBytes = withCapacity(this.#cachedBytes, this.#size + data.length);
-    this.#cachedBytes.set(data, this.#size);
+    this.#pageCacheContents = withCapacity(this.#pageCacheContents, this.#size + data.length);
+    this.#pageCacheContents.set(data, this.#size);
     this.#size += data.length;
   }
 
   /** Overwrites existing bytes, without extending the file. */
   overwrite(offset: number, data: Uint8Array): void {
     if (data.length === 0) return;
-    if (this.#cachedBytes.buffer === this.#durableBytes.buffer) this.#cachedBytes = this.#cachedBytes.slice();
-    this.#cachedBytes.set(data, offset);
+    if (this.#pageCacheContents.buffer === this.#durableContents.buffer)
+      this.#pageCacheContents = this.#pageCacheContents.slice();
+    this.#pageCacheContents.set(data, offset);
     this.#firstDirtyOffset = Math.min(this.#firstDirtyOffset, offset);
   }
 
   truncate(size: number): void {
     if (size === this.#size) return;
-    this.#cachedBytes = withCapacity(this.#cachedBytes.slice(0, Math.min(size, this.#size)), size);
+    this.#pageCacheContents = withCapacity(
+      this.#pageCacheContents.slice(0, Math.min(size, this.#size)),
+      size,
+    );
     this.#size = size;
     this.#firstDirtyOffset = Math.min(this.#firstDirtyOffset, size);
   }
 
   sync(): void {
-    this.#durableBytes = this.#cachedBytes;
+    this.#durableContents = this.#pageCacheContents;
     this.#durableSize = this.#size;
     this.#firstDirtyOffset = this.#size;
   }
@@ -96,7 +100,7 @@ export class MemoryFile {
     const copy = new MemoryFile();
     copy.metadata = this.metadata;
     // The two files can share this buffer, because `overwrite` makes a copy before it changes any bytes.
-    copy.#cachedBytes = copy.#durableBytes = this.#durableBytes.subarray(0, this.#durableSize);
+    copy.#pageCacheContents = copy.#durableContents = this.#durableContents.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
     return copy;
   }
@@ -107,13 +111,13 @@ export class MemoryFile {
    */
   crash(path: string, keep: SurvivesCrash): void {
     if (!this.isDirty) return;
-    const bytes = withCapacity(this.#durableBytes.slice(0, this.#durableSize), this.#size);
+    const bytes = withCapacity(this.#durableContents.slice(0, this.#durableSize), this.#size);
     let unbroken = this.#firstDirtyOffset;
     for (let from = this.#firstDirtyOffset; from < this.#size;) {
       const sector = Math.floor(from / SECTOR_BYTES);
       const to = Math.min((sector + 1) * SECTOR_BYTES, this.#size);
       if (keep({ kind: "sector", path, sector })) {
-        bytes.set(this.#cachedBytes.subarray(from, to), from);
+        bytes.set(this.#pageCacheContents.subarray(from, to), from);
         if (unbroken === from) unbroken = to;
       }
       from = to;
@@ -121,7 +125,7 @@ export class MemoryFile {
     const sameLength = this.#size === this.#durableSize;
     const size =
       sameLength || keep({ kind: "length", path }) ? this.#size : Math.max(this.#durableSize, unbroken);
-    this.#cachedBytes = bytes.slice(0, size);
+    this.#pageCacheContents = bytes.slice(0, size);
     this.#size = size;
     this.sync();
   }
@@ -131,43 +135,43 @@ export class MemoryDirectory {
   readonly inode = nextInode++;
   readonly kind = "directory";
   metadata: FileMetadata = DEFAULT_FILE_METADATA;
-  #cachedEntries = new Map<string, MemoryNode>();
-  #durableEntries = new Map<string, MemoryNode>();
+  #currentChildren = new Map<string, MemoryFileOrDirectory>();
+  #durableChildren = new Map<string, MemoryFileOrDirectory>();
   /** The names that were set or removed since the last fsync. */
   readonly #unsyncedNames = new Set<string>();
 
-  get(name: string): MemoryNode | null {
-    return this.#cachedEntries.get(name) ?? null;
+  get(name: string): MemoryFileOrDirectory | null {
+    return this.#currentChildren.get(name) ?? null;
   }
 
-  set(name: string, node: MemoryNode): void {
-    this.#cachedEntries.set(name, node);
+  set(name: string, node: MemoryFileOrDirectory): void {
+    this.#currentChildren.set(name, node);
     this.#unsyncedNames.add(name);
   }
 
   remove(name: string): void {
-    this.#cachedEntries.delete(name);
+    this.#currentChildren.delete(name);
     this.#unsyncedNames.add(name);
   }
 
   /** The total size of all files in this directory and below. */
   get usedBytes(): number {
     let bytes = 0;
-    for (const node of this.#cachedEntries.values())
+    for (const node of this.#currentChildren.values())
       bytes += node.kind === "file" ? node.size : node.usedBytes;
     return bytes;
   }
 
   /** Returns the names of the directory's entries, sorted. */
   names(): readonly string[] {
-    return [...this.#cachedEntries.keys()].toSorted();
+    return [...this.#currentChildren.keys()].toSorted();
   }
 
   sync(): void {
     for (const name of this.#unsyncedNames) {
-      const node = this.#cachedEntries.get(name);
-      if (node === undefined) this.#durableEntries.delete(name);
-      else this.#durableEntries.set(name, node);
+      const node = this.#currentChildren.get(name);
+      if (node === undefined) this.#durableChildren.delete(name);
+      else this.#durableChildren.set(name, node);
     }
     this.#unsyncedNames.clear();
   }
@@ -175,12 +179,12 @@ export class MemoryDirectory {
   /** Returns whether any file selected by `isNeeded` has unsynced contents or an unsynced directory entry. */
   isDirty(isNeeded: (name: string) => boolean): boolean {
     for (const name of this.#unsyncedNames) {
-      const node = this.#cachedEntries.get(name);
-      if (node !== undefined && node !== this.#durableEntries.get(name) && isNeeded(name)) return true;
+      const node = this.#currentChildren.get(name);
+      if (node !== undefined && node !== this.#durableChildren.get(name) && isNeeded(name)) return true;
     }
     let isDirty = false;
     // Use forEach, which unlike for…of allocates nothing per file. This method runs after every write.
-    this.#cachedEntries.forEach((node, name) => {
+    this.#currentChildren.forEach((node, name) => {
       isDirty ||= (node.kind === "file" ? node.isDirty : node.isDirty(isNeeded)) && isNeeded(name);
     });
     return isDirty;
@@ -190,23 +194,23 @@ export class MemoryDirectory {
   copyDurableState(): MemoryDirectory {
     const copy = new MemoryDirectory();
     copy.metadata = this.metadata;
-    for (const [name, node] of this.#durableEntries) copy.set(name, node.copyDurableState());
+    for (const [name, node] of this.#durableChildren) copy.set(name, node.copyDurableState());
     return copy;
   }
 
   /** Simulates a power loss for this directory and everything below it. `keep` decides which unsynced changes survive. */
   crash(path: string, keep: SurvivesCrash): void {
-    const names = new Set([...this.#durableEntries.keys(), ...this.#cachedEntries.keys()]);
+    const names = new Set([...this.#durableChildren.keys(), ...this.#currentChildren.keys()]);
     for (const name of [...names].toSorted()) {
-      const cached = this.#cachedEntries.get(name);
-      if (cached === this.#durableEntries.get(name) || !keep({ kind: "name", path: `${path}/${name}` }))
+      const cached = this.#currentChildren.get(name);
+      if (cached === this.#durableChildren.get(name) || !keep({ kind: "name", path: `${path}/${name}` }))
         continue;
-      if (cached === undefined) this.#durableEntries.delete(name);
-      else this.#durableEntries.set(name, cached);
+      if (cached === undefined) this.#durableChildren.delete(name);
+      else this.#durableChildren.set(name, cached);
     }
-    this.#cachedEntries = new Map(this.#durableEntries);
+    this.#currentChildren = new Map(this.#durableChildren);
     this.#unsyncedNames.clear();
-    for (const name of this.names()) this.#durableEntries.get(name)?.crash(`${path}/${name}`, keep);
+    for (const name of this.names()) this.#durableChildren.get(name)?.crash(`${path}/${name}`, keep);
   }
 }
 

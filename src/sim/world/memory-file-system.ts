@@ -2,7 +2,7 @@
  * An in-memory disk, and the FileSystem through which a process uses it. Each process gets its own mount. After a
  * crash, the old mount refuses every call, and a new mount shows the data that survived.
  *
- * The operations of a mount are numbered from 0, so a test can inject a fault at each one in turn. A `FaultPlan` may
+ * The operations of a mount are numbered from 0, so a test can inject a fault at each one in turn. A `FileFaultChooser` may
  * fail an operation, cause a short write, or kill the process.
  *
  * The disk can fill up. Truncating or removing a file frees its space at once. A write that does not fit is written in
@@ -14,19 +14,24 @@ import { RaftKvError } from "../../base/errors.ts";
 import {
   toBufferList,
   VanishedFileError,
-  type AppendFile,
+  type AppendableFile,
   type FileSystem,
   type FileLock,
-  type ReadFile,
+  type ReadableFile,
   type FileMetadata,
 } from "../../engine/storage/fs/file-system.ts";
 import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
-import { MemoryDirectory, MemoryFile, type SurvivesCrash, type MemoryNode } from "./memory-disk.ts";
+import {
+  MemoryDirectory,
+  MemoryFile,
+  type SurvivesCrash,
+  type MemoryFileOrDirectory,
+} from "./memory-disk.ts";
 
 /** One call of the file system. For a rename, `path` is the old name. */
 export interface FileOperation {
   readonly sequenceNumber: number;
-  readonly name: keyof FileSystem | `append.${keyof AppendFile}` | `read.${keyof ReadFile}`;
+  readonly name: keyof FileSystem | `append.${keyof AppendableFile}` | `read.${keyof ReadableFile}`;
   readonly path: string;
   /** The destination path of a rename. */
   readonly target?: string;
@@ -41,7 +46,7 @@ type FileOperationFault =
   | { readonly kind: "die"; readonly when: "before" | "after" };
 
 /** Returns the fault to inject into an operation, or null to let the operation succeed. */
-export type FaultPlan = (operation: FileOperation) => FileOperationFault | null;
+export type FileFaultChooser = (operation: FileOperation) => FileOperationFault | null;
 
 /** The disk of one machine. It survives crashes. */
 export class MemoryDisk {
@@ -68,7 +73,7 @@ export class MemoryDisk {
   }
 
   /** Returns the file system of a new process. */
-  mount(plan: FaultPlan = () => null): MemoryFileSystem {
+  mount(plan: FileFaultChooser = () => null): MemoryFileSystem {
     const mount = new MemoryFileSystem(this.#root, this.#locks, plan, this);
     this.#mounts.add(mount);
     return mount;
@@ -114,21 +119,21 @@ export class MemoryDisk {
 export class MemoryFileSystem implements FileSystem {
   readonly #root: MemoryDirectory;
   readonly #locks: Map<string, MemoryFileSystem>;
-  readonly #faultPlan: FaultPlan;
+  readonly #chooseFault: FileFaultChooser;
   readonly #disk: MemoryDisk;
   readonly #pathComponentCache = new Map<string, readonly string[]>();
-  #isAlive = true;
+  #isProcessAlive = true;
   #operationCount = 0;
 
   constructor(
     root: MemoryDirectory,
     locks: Map<string, MemoryFileSystem>,
-    plan: FaultPlan,
+    plan: FileFaultChooser,
     disk: MemoryDisk,
   ) {
     this.#root = root;
     this.#locks = locks;
-    this.#faultPlan = plan;
+    this.#chooseFault = plan;
     this.#disk = disk;
   }
 
@@ -138,7 +143,7 @@ export class MemoryFileSystem implements FileSystem {
 
   /** Refuses every call from now on. */
   markProcessDead(): void {
-    this.#isAlive = false;
+    this.#isProcessAlive = false;
   }
 
   bootId(): string {
@@ -153,7 +158,7 @@ export class MemoryFileSystem implements FileSystem {
     return this.#find(path)?.metadata ?? null;
   }
 
-  identityOf(path: string): string | null {
+  uniqueFileIdOf(path: string): string | null {
     return this.#find(path)?.inode.toString() ?? null;
   }
 
@@ -231,14 +236,14 @@ export class MemoryFileSystem implements FileSystem {
     this.#runOperation("syncDirectory", path, () => requireDirectory(path, this.#find(path)).sync());
   }
 
-  async openRead(path: string): Promise<ReadFile | null> {
+  async openRead(path: string): Promise<ReadableFile | null> {
     const file = this.#runOperation("openRead", path, () => {
       const node = this.#find(path);
       return node === null ? null : requireFile(path, node);
     });
     if (file === null) return null;
     let open = true;
-    const run = <T>(name: keyof ReadFile, effect: () => T): T => {
+    const run = <T>(name: keyof ReadableFile, effect: () => T): T => {
       assert(open, `${path} is open`);
       return this.#runOperation(`read.${name}`, path, effect);
     };
@@ -255,7 +260,7 @@ export class MemoryFileSystem implements FileSystem {
     };
   }
 
-  async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendFile> {
+  async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendableFile> {
     const file = this.#runOperation("openAppend", path, () => this.#getOrCreateFile(path));
     // Track the append offset separately from the file size, as os-file-system.ts does. The offset does not move if an
     // injected fault truncates the file.
@@ -282,7 +287,7 @@ export class MemoryFileSystem implements FileSystem {
       file.append(new Uint8Array(Math.max(0, landed)));
     };
     let open = true;
-    const run = (name: keyof AppendFile, effect: () => void, short?: (bytes: number) => void) => {
+    const run = (name: keyof AppendableFile, effect: () => void, short?: (bytes: number) => void) => {
       assert(open, `${path} is open`);
       this.#runOperation(`append.${name}`, path, effect, short);
     };
@@ -348,8 +353,8 @@ export class MemoryFileSystem implements FileSystem {
     short?: (bytes: number) => void,
     more?: Pick<FileOperation, "target">,
   ): T {
-    if (!this.#isAlive) throw ioError(path, "the process has died");
-    const fault = this.#faultPlan({ sequenceNumber: this.#operationCount++, name, path, ...more });
+    if (!this.#isProcessAlive) throw ioError(path, "the process has died");
+    const fault = this.#chooseFault({ sequenceNumber: this.#operationCount++, name, path, ...more });
     if (fault === null) return effect();
     if (fault.kind === "refuse") throw injectedError(name, path, fault.message);
     if (fault.kind === "short") {
@@ -357,15 +362,15 @@ export class MemoryFileSystem implements FileSystem {
       short(fault.bytes);
       throw injectedError(name, path, fault.message);
     }
-    this.#isAlive = false;
+    this.#isProcessAlive = false;
     if (fault.when === "after") effect();
     throw ioError(path, "the process dies here");
   }
 
   /** Returns the file or directory at `path`, ignoring the last `levelsUp` path components. Returns null if it does not exist. */
-  #find(path: string, levelsUp = 0): MemoryNode | null {
+  #find(path: string, levelsUp = 0): MemoryFileOrDirectory | null {
     const parts = this.#splitPath(path);
-    let node: MemoryNode | null = this.#root;
+    let node: MemoryFileOrDirectory | null = this.#root;
     for (let at = 0; node !== null && at < parts.length - levelsUp; at += 1) {
       node = requireDirectory(path, node).get(parts[at] ?? "");
     }
@@ -398,26 +403,26 @@ export class MemoryFileSystem implements FileSystem {
   #append(path: string, file: MemoryFile, data: Uint8Array): void {
     const landed = Math.min(data.length, this.#disk.freeBytes);
     file.append(landed < data.length ? data.subarray(0, landed) : data);
-    if (landed < data.length) throw this.#diskFullError(path);
+    if (landed < data.length) throw this.#reportDiskFullAndCreateError(path);
   }
 
   /** Throws ENOSPC if the disk is completely full. */
   #throwIfDiskFull(path: string): void {
-    if (this.#disk.freeBytes < 1) throw this.#diskFullError(path);
+    if (this.#disk.freeBytes < 1) throw this.#reportDiskFullAndCreateError(path);
   }
 
-  #diskFullError(path: string): RaftKvError {
+  #reportDiskFullAndCreateError(path: string): RaftKvError {
     this.#disk.onFull();
     return new RaftKvError("diskFull", `${path}: ENOSPC: no space left on the disk`);
   }
 }
 
-function requireFile(path: string, node: MemoryNode | null): MemoryFile {
+function requireFile(path: string, node: MemoryFileOrDirectory | null): MemoryFile {
   if (node?.kind === "file") return node;
   throw ioError(path, node === null ? "ENOENT: no such file" : "EISDIR: it is a directory");
 }
 
-function requireDirectory(path: string, node: MemoryNode | null): MemoryDirectory {
+function requireDirectory(path: string, node: MemoryFileOrDirectory | null): MemoryDirectory {
   if (node?.kind === "directory") return node;
   throw ioError(path, node === null ? "ENOENT: no such directory" : "ENOTDIR: not a directory");
 }

@@ -1,6 +1,6 @@
-import { getValue, type ServiceContext } from "../../api/native/key-value-service.ts";
+import { getValue, type KeyValueServiceContext } from "../../api/native/key-value-service.ts";
 import { defaultConfig } from "../../base/config/config.ts";
-import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
@@ -10,10 +10,10 @@ import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
  * its reply. The handler rethrows them as gRPC errors, which the simulated clients expect.
  */
 export function createNativeGetHandler(
-  parts: Pick<ServiceContext, "node" | "rights" | "clock">,
-  queue: TurnQueue,
+  parts: Pick<KeyValueServiceContext, "node" | "authorizer" | "clock">,
+  queue: FairScheduler,
 ): ServedMethod {
-  const context = { ...parts, limits: defaultConfig().limits, isEncrypted: false, valueLength: () => 0 };
+  const context = { ...parts, limits: defaultConfig().limits, isEncrypted: false, getValueLength: () => 0 };
   return serveUnary({ queue }, RPC.KeyValueStore.Get, async (request, call) => {
     const reply = await getValue(context, request, call);
     if (!reply.error) return reply;

@@ -1,6 +1,6 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
-import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import { findMemberById, type Configuration } from "../../engine/raft/configuration.ts";
 import { entryByteLength, type Member, type MemberId } from "../../engine/raft/entry.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import type { SimEnvironment } from "../environment.ts";
@@ -24,7 +24,7 @@ const SNAPSHOT_CHUNK_TIMEOUT_MS = 500;
 const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 2000;
 
 /** The longest delay between the end of a partition and the delivery of the messages that it delayed. */
-const MAX_DELAY_AFTER_HEAL_US = 1_000_000;
+const MAX_DELIVERY_DELAY_AFTER_HEAL_US = 1_000_000;
 
 /** A running server, as the network sees it. */
 export interface PeerEndpoint {
@@ -53,7 +53,7 @@ export class SimNetwork {
   /** The deliveries of messages that a partition has delayed. `heal` schedules them. */
   #delayedDeliveries: (() => void)[] = [];
   /** The number of messages that a partition has delayed and that have not arrived yet. */
-  #lateMessageCount = 0;
+  #partitionDelayedMessageCount = 0;
   settings: NetworkSettings;
   readonly idleConnections: SimIdleConnections;
 
@@ -69,7 +69,7 @@ export class SimNetwork {
     this.idleConnections = new SimIdleConnections(environment, {
       isRunning: (id) => endpointOf(id) !== null,
       isLinkUp: (from, to) => this.isLinkUp(from, to),
-      latencyUs: () => this.#latencyUs(),
+      randomLatencyUs: () => this.#randomLatencyUs(),
     });
   }
 
@@ -79,7 +79,7 @@ export class SimNetwork {
    */
   cut(from: MemberId, to: MemberId): void {
     this.#cutLinks.add(`${from}>${to}`);
-    this.idleConnections.cut(from, to);
+    this.idleConnections.maybeRefuseConnectionsOnLink(from, to);
   }
 
   /** Cuts the links between a server and each of the others, in both directions. */
@@ -100,7 +100,7 @@ export class SimNetwork {
   }
 
   /** Drops every non-empty AppendEntries that server `id` sends, until `heal` is called. */
-  dropEntriesFrom(id: MemberId): void {
+  dropNonEmptyAppendsSentBy(id: MemberId): void {
     this.#sendersWithEntriesDropped.add(id);
   }
 
@@ -125,12 +125,12 @@ export class SimNetwork {
     this.#busyUntilUsByLink.clear();
     this.#delayedDeliveries = [];
     this.idleConnections.heal();
-    for (const arrive of held) timeline.schedule(random.int(1, MAX_DELAY_AFTER_HEAL_US), arrive);
+    for (const arrive of held) timeline.schedule(random.int(1, MAX_DELIVERY_DELAY_AFTER_HEAL_US), arrive);
   }
 
   /** Whether any message that a partition has delayed has yet to arrive. */
-  get hasLateMessages(): boolean {
-    return this.#lateMessageCount > 0;
+  get hasMessagesDelayedByPartition(): boolean {
+    return this.#partitionDelayedMessageCount > 0;
   }
 
   /** Returns whether messages from one server reach the other. */
@@ -139,13 +139,13 @@ export class SimNetwork {
   }
 
   /** Returns the transport of server `from`. It stops working with the server's process. */
-  transport(from: MemberId, process: SimProcess): Transport {
+  createTransport(from: MemberId, process: SimProcess): Transport {
     let peers: Configuration = [];
     this.idleConnections.onProcessStarted(from);
     return {
-      openIdleConnection: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
+      connectToDetectPeerExit: (to, onEnd) => this.idleConnections.open(from, process, to, onEnd),
       send: (to, request, settle) => {
-        const peer = memberOf(peers, to);
+        const peer = findMemberById(peers, to);
         if (peer === null || !hasValidAddress(peer)) return process.scheduleInput(0, () => settle(null));
         const transferUs = this.#reserveBandwidth(from, to, request);
         // Start the request's timeout only after its last byte is sent, because the real transport times out only on a
@@ -227,7 +227,7 @@ export class SimNetwork {
     const isDuplicated = random.chance(this.settings.duplication);
     if (isDuplicated) faultCounter.increment("messageDuplicated");
     for (let copy = 0; copy < (isDuplicated ? 2 : 1); copy += 1) {
-      const latencyUs = this.#latencyUs();
+      const latencyUs = this.#randomLatencyUs();
       timeline.schedule(latencyUs, () => {
         const connected = this.isLinkUp(from, to);
         const isHeld = !connected && random.chance(this.settings.holdBack);
@@ -246,13 +246,13 @@ export class SimNetwork {
     message: PeerRequest | PeerReply | null,
     arrive: () => void,
   ): void {
-    this.#lateMessageCount += 1;
+    this.#partitionDelayedMessageCount += 1;
     const arriveLate = (): void => {
       if (!this.isLinkUp(from, to)) {
         this.#delayedDeliveries.push(arriveLate);
         return;
       }
-      this.#lateMessageCount -= 1;
+      this.#partitionDelayedMessageCount -= 1;
       this.#environment.faultCounter.increment("messageLate");
       this.#trace(from, to, message, "arrives late");
       arrive();
@@ -264,10 +264,10 @@ export class SimNetwork {
   sendOnClientLink(arrive: () => void): void {
     const { random, timeline } = this.#environment;
     if (random.chance(this.settings.loss)) return;
-    timeline.schedule(this.#latencyUs(), arrive);
+    timeline.schedule(this.#randomLatencyUs(), arrive);
   }
 
-  #latencyUs(): number {
+  #randomLatencyUs(): number {
     const { random, faultCounter } = this.#environment;
     const { latencyMinUs, latencyMaxUs, delay, delayMaxUs } = this.settings;
     if (random.chance(delay)) {
@@ -291,13 +291,13 @@ export class SimNetwork {
 }
 
 /** Returns the address of a server that is added after the bootstrap. Bootstrap members have an empty address. */
-export function spareServerAddress(id: MemberId): string {
+export function addressOfAddedServer(id: MemberId): string {
   return `spare-${id}:9001`;
 }
 
 /** Returns whether the member's configured address leads to the simulated server with its id. */
 function hasValidAddress({ id, address }: Member): boolean {
-  return address === "" || address === spareServerAddress(id);
+  return address === "" || address === addressOfAddedServer(id);
 }
 
 function timeoutMs(request: PeerRequest): number {

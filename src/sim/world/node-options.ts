@@ -1,12 +1,12 @@
 import {
   FIRST_CLUSTER_VERSION,
   MIN_VERSION_FOR_SEGMENTS,
-  MAX_SUPPORTED_VERSION,
+  MAX_SUPPORTED_CLUSTER_VERSION,
 } from "../../engine/kv/cluster-version.ts";
 import { TARGET_SECTION_CHARS } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { EngineParts } from "../../server/engine.ts";
+import type { EngineDependencies } from "../../server/engine.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
 
@@ -18,7 +18,7 @@ const MAX_BATCH_BYTES = 10_000;
 
 const TICK_MS = 50;
 
-const SLOW_UPGRADE_THRESHOLD_US = 5_000_000;
+const MIN_TWO_STEP_UPGRADE_TIME_US = 5_000_000;
 
 /**
  * The lowest router id that a member uses in the request ids that it assigns. Lower router ids are reserved for
@@ -37,9 +37,9 @@ export const SIM_QUEUE_LIMITS: NodeLimits = {
 /** Returns the engine options of a simulated server, derived from the run's settings. */
 export function nodeOptions(
   id: MemberId,
-  { settings, random, timeline, config }: SimEnvironment & Pick<EngineParts, "config">,
+  { settings, random, timeline, config }: SimEnvironment & Pick<EngineDependencies, "config">,
 ): Pick<
-  EngineParts,
+  EngineDependencies,
   | "raftOptions"
   | "tickMs"
   | "limits"
@@ -58,7 +58,7 @@ export function nodeOptions(
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
     : upgradeAtUs;
   // A slow upgrade goes through an intermediate release, so the cluster version can rise twice.
-  const isSlow = upgradeAtUs >= SLOW_UPGRADE_THRESHOLD_US && upgradeAtUs < NEVER_US;
+  const isSlow = upgradeAtUs >= MIN_TWO_STEP_UPGRADE_TIME_US && upgradeAtUs < NEVER_US;
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
   // In a third of the seeds, the members with the ids 0, 3 and 6 have a longer election timeout.
   const electionTimeoutMinTicks = maxInflight === 1 && id % 3 === 0 ? 5 : 4;
@@ -74,17 +74,17 @@ export function nodeOptions(
       maxBatchBytes: MAX_BATCH_BYTES,
       maxInflight,
       pipelinesOnlyFullBatches: pipelinesOnlyFullBatches(settings),
-      maxCommittedPerBatch: maxBatchEntries,
+      maxEntriesPerApplyBatch: maxBatchEntries,
       windowBytes: settings.windowBytes,
       randomInt: (min, max) => random.int(min, max),
     },
     limits: SIM_QUEUE_LIMITS,
-    holds: { budgetBytes: settings.heldBytes, keepForCopyToolsMs: 0 },
+    holds: { budgetBytes: settings.heldBytes, keepForExternalDirCopyMs: 0 },
     config,
     routerId: MIN_MEMBER_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
     corruptCheckMs: 2000,
     supportedVersion: () => {
-      if (timeline.nowUs >= upgradedUs) return MAX_SUPPORTED_VERSION;
+      if (timeline.nowUs >= upgradedUs) return MAX_SUPPORTED_CLUSTER_VERSION;
       return timeline.nowUs < secondUs ? FIRST_CLUSTER_VERSION : MIN_VERSION_FOR_SEGMENTS;
     },
     snapshots: {

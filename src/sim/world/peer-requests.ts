@@ -4,7 +4,7 @@ import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { termToAdoptFromRequest } from "../checks/observers.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { Checks } from "../checks/checks.ts";
+import type { InvariantCheckers } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
 
 interface ReceivingServer {
@@ -13,7 +13,7 @@ interface ReceivingServer {
   readonly isStopping: boolean;
 }
 
-type EnvironmentWithChecks = SimEnvironment & { readonly checks: Checks };
+type EnvironmentWithChecks = SimEnvironment & { readonly checks: InvariantCheckers };
 
 export class PeerRequestHandler {
   readonly #server: ReceivingServer;
@@ -66,7 +66,8 @@ export class PeerRequestHandler {
     // the member exits without adopting the request's term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
     if (!isEnding && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
-    const hasVoted = checks.timeoutChecker.onRequest(request, after) && request.kind === "requestVote";
+    const hasVoted =
+      checks.timeoutChecker.recordIfResetsElectionTimer(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
     void this.#checkAndSendReply(request, answered, reply);
   }
@@ -85,7 +86,7 @@ export class PeerRequestHandler {
       const answer = await answered;
       const status = this.#server.node?.status();
       if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
-        checks.readIndexChecker.checkConfirmation(
+        checks.readIndexChecker.checkMajorityConfirmedLeadership(
           status,
           sentRequestCount,
           hasLed || this.#isLeader,

@@ -33,7 +33,7 @@ export class SimProcess implements Clock {
     return this.#isPaused;
   }
 
-  get isBlocked(): boolean {
+  get isEventLoopBlocked(): boolean {
     return this.#remainingBlockedUs > 0;
   }
 
@@ -92,7 +92,7 @@ export class SimProcess implements Clock {
 
   #runOrQueue(action: () => void, queue: (() => void)[]): void {
     if (!this.#isAlive) return;
-    if (this.isBlocked) {
+    if (this.isEventLoopBlocked) {
       this.#timeline.schedule(this.#remainingBlockedUs, () => this.#runOrQueue(action, queue));
       return;
     }

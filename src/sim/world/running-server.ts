@@ -7,7 +7,7 @@ import type { SimProcess } from "./process.ts";
 import type { SimServices } from "./services.ts";
 
 /** The longest delay between a read's arrival and the server starting to process it. It spans a few turns of the event loop. */
-const MAX_READ_ACCEPT_DELAY_US = 1000;
+const MAX_DELAY_BEFORE_READ_STARTS_US = 1000;
 
 export interface RunningSimServer {
   readonly kind: "running";
@@ -39,7 +39,7 @@ export function countUnansweredClientCalls(
   const isApplying = node.appliedIndex < node.status().commitIndex;
   let count = 0;
   for (const { kind, sinceUs } of pendingClientCalls) {
-    if (kind !== "get" || (!isApplying && sinceUs + MAX_READ_ACCEPT_DELAY_US < untilUs)) count += 1;
+    if (kind !== "get" || (!isApplying && sinceUs + MAX_DELAY_BEFORE_READ_STARTS_US < untilUs)) count += 1;
   }
   return count;
 }

@@ -4,7 +4,7 @@ import { openServerStorage } from "../../engine/storage/server-storage.ts";
 import { Violation } from "../checks/violation.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { Checks } from "../checks/checks.ts";
+import type { InvariantCheckers } from "../checks/checks.ts";
 import type { SimEnvironment } from "../environment.ts";
 
 interface CheckedServer {
@@ -18,7 +18,7 @@ interface CheckedServer {
   installedSnapshotCount: number;
 }
 
-type EnvironmentWithChecks = SimEnvironment & { readonly checks: Checks };
+type EnvironmentWithChecks = SimEnvironment & { readonly checks: InvariantCheckers };
 
 export function reportNodeEventToChecks(
   server: CheckedServer,

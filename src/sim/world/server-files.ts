@@ -2,7 +2,7 @@
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RecoveredStorage } from "../../engine/storage/storage.ts";
-import { bootstrapVersionOption, type SimulationSettings } from "../settings.ts";
+import { firstClusterVersionOption, type SimulationSettings } from "../settings.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
 export const CLUSTER_ID = "simulated";
@@ -12,17 +12,22 @@ export function simulatedIdentity(
   settings: SimulationSettings,
   members: Configuration,
 ): ServerIdentity {
-  return { clusterId: CLUSTER_ID, serverId, members, ...bootstrapVersionOption(settings) };
+  return { clusterId: CLUSTER_ID, serverId, members, ...firstClusterVersionOption(settings) };
 }
 
 /** Summarises the recovered state for the trace. */
-export function describeRecovered({ hardState, snapshot, log, repairMessages }: RecoveredStorage): object {
+export function describeRecovered({
+  hardState,
+  snapshot,
+  log,
+  descriptionsOfRepairs,
+}: RecoveredStorage): object {
   const snapshotIndex = snapshot?.info.position.index ?? 0;
   return {
     ...hardState,
     snapshotIndex,
     base: log.base.index,
     entries: log.entries.length,
-    repairs: repairMessages,
+    repairs: descriptionsOfRepairs,
   };
 }

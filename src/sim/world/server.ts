@@ -18,15 +18,19 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { DiskReserve } from "../../engine/storage/fs/reserve.ts";
-import { DamagedValue } from "../../engine/kv/damaged-values.ts";
-import { markDamaged, markRetired, RetiredFilesError } from "../../engine/storage/rebuild/damage.ts";
+import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
+import {
+  markDamaged,
+  markAsEarlierIncarnation,
+  EarlierIncarnationError,
+} from "../../engine/storage/rebuild/damage.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
-import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
+import { type Engine, type EngineDependencies, createEngine } from "../../server/engine.ts";
 import { PeerTrafficChecker } from "../checks/bounded-queues.ts";
-import type { Checks } from "../checks/checks.ts";
-import { ObservedStateMachine, observeStorage, observeTransport } from "../checks/observers.ts";
+import type { InvariantCheckers } from "../checks/checks.ts";
+import { ObservedStateMachine, wrapStorageWithChecks, observeTransport } from "../checks/observers.ts";
 import { MonotonicStateChecker } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
@@ -56,7 +60,7 @@ const RESTART_DELAY_US = 500_000;
 
 export interface ServerHooks {
   /** Called after each action that runs in the server's process. */
-  readonly onProcessCallbackRan: (server: SimServer) => void;
+  readonly onActionRanInServer: (server: SimServer) => void;
   /** Called where a crash is most likely to expose a bug, such as just after a vote or during a file operation. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
   readonly onStartRefused: (server: SimServer) => void;
@@ -66,13 +70,14 @@ export interface ServerHooks {
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
-export interface ServerParts extends SimEnvironment, ServerHooks, Pick<EngineParts, "config"> {
+export interface SimServerDependencies
+  extends SimEnvironment, ServerHooks, Pick<EngineDependencies, "config"> {
   readonly network: SimNetwork;
   readonly rpcNetwork: RpcNetwork;
-  readonly checks: Checks;
+  readonly checks: InvariantCheckers;
 }
 
-type OpenedStorageParts = Pick<EngineParts, "diskSpace" | "reserve" | "storage" | "recovered">;
+type OpenedStorageParts = Pick<EngineDependencies, "diskSpace" | "reserve" | "storage" | "recovered">;
 
 type ServerState =
   | { readonly kind: "empty" }
@@ -85,7 +90,7 @@ export class SimServer implements PeerEndpoint {
   readonly id: MemberId;
   readonly disk: SimDisk;
   readonly fileRecovery: FileRecovery;
-  readonly #parts: ServerParts;
+  readonly #dependencies: SimServerDependencies;
   readonly #clockRate: number;
   readonly #monotonicStateChecker = new MonotonicStateChecker();
   #state: ServerState = { kind: "empty" };
@@ -107,14 +112,14 @@ export class SimServer implements PeerEndpoint {
   #peerRequestHandler: PeerRequestHandler;
 
   /** `clockRate` is the speed of the server's clock; 1 is exact. */
-  constructor(id: MemberId, clockRate: number, parts: ServerParts) {
+  constructor(id: MemberId, clockRate: number, parts: SimServerDependencies) {
     this.id = id;
-    this.#parts = parts;
+    this.#dependencies = parts;
     this.#clockRate = clockRate;
     this.#peerRequestHandler = new PeerRequestHandler(this, parts, () => this.#notifyCrashPoint("voted"));
     this.disk = new SimDisk(parts, parts.settings.disk, {
       onOperation: (operation) => this.#notifyCrashPoint(crashPointOfOperation(operation)),
-      onStateFileReplaced: () => checkSurvivesPowerLoss(this, this.#parts),
+      onStateFileReplaced: () => checkSurvivesPowerLoss(this, this.#dependencies),
     });
     this.fileRecovery = new FileRecovery(id, this.disk, parts.rpcNetwork, parts.checks);
   }
@@ -143,7 +148,7 @@ export class SimServer implements PeerEndpoint {
     return this.#state.kind === "running" ? (this.#state.storage.snapshotInfo?.totalBytes ?? 0) : 0;
   }
   /** Returns the number of non-empty AppendEntries in flight to a follower. */
-  entriesInFlight(to: MemberId, term: Term): number {
+  inFlightAppendCount(to: MemberId, term: Term): number {
     return this.#state.kind === "running" ? this.#state.peerTrafficChecker.inFlightAppendCount(to, term) : 0;
   }
   get isReceivingSnapshot(): boolean {
@@ -167,7 +172,7 @@ export class SimServer implements PeerEndpoint {
   addPendingClientCall(call: PendingClientCall["kind"]): () => void {
     if (this.#state.kind !== "running") return () => {};
     const { pendingClientCalls } = this.#state;
-    const client = { kind: call, sinceUs: this.#parts.timeline.nowUs };
+    const client = { kind: call, sinceUs: this.#dependencies.timeline.nowUs };
     pendingClientCalls.add(client);
     return () => pendingClientCalls.delete(client);
   }
@@ -175,10 +180,10 @@ export class SimServer implements PeerEndpoint {
   /** Creates the files of a member of a new cluster, as StartRaft does. */
   createBootstrapFiles(members: Configuration): void {
     createServerStorage(
-      this.disk.directFileSystem,
+      this.disk.faultFreeFileSystem,
       STATE_DIRECTORY,
-      simulatedIdentity(this.id, this.#parts.settings, members),
-    ).catch(this.#parts.fail);
+      simulatedIdentity(this.id, this.#dependencies.settings, members),
+    ).catch(this.#dependencies.fail);
     drainMicrotasks();
     this.disk.onProcessDied();
     this.#state = { kind: "down" };
@@ -201,19 +206,19 @@ export class SimServer implements PeerEndpoint {
     this.kill();
     this.disk.replaceWithEmpty();
     this.#state = { kind: "empty" };
-    this.#parts.checks.configurations.forgetServer(this.id);
+    this.#dependencies.checks.configurationTracker.forgetServer(this.id);
     this.#trace("loses its files");
   }
 
   /** Creates the files of a joining server and starts it. Resolves to whether that succeeded. */
   async join(): Promise<boolean> {
-    const { checks } = this.#parts;
-    const committed = checks.clientResponseChecker.acknowledgedIndex;
+    const { checks } = this.#dependencies;
+    const committed = checks.clientResponseChecker.highestIndexAckedToClients;
     if (!(await this.fileRecovery.joinCluster())) return false;
     const { stateFile } = serverPaths(STATE_DIRECTORY, this.id);
     const { hardState } = decodeStateFile(
       stateFile,
-      await readRequiredFile(this.disk.directFileSystem, stateFile),
+      await readRequiredFile(this.disk.faultFreeFileSystem, stateFile),
     );
     this.#trace("joins with new files", hardState);
     checks.onServerJoined(this.id, hardState, committed);
@@ -227,8 +232,8 @@ export class SimServer implements PeerEndpoint {
   /** Starts the process, if the server is down. */
   start(): void {
     if (this.#state.kind !== "down") return;
-    const process = new SimProcess(this.#parts.timeline, this.#clockRate, () => {
-      this.#parts.onProcessCallbackRan(this);
+    const process = new SimProcess(this.#dependencies.timeline, this.#clockRate, () => {
+      this.#dependencies.onActionRanInServer(this);
       this.#monotonicStateChecker.checkAfterEvent(this.node);
     });
     this.#state = { kind: "starting", process };
@@ -242,8 +247,8 @@ export class SimServer implements PeerEndpoint {
       unitBytes === null ? {} : { reserve: new DiskReserve(fs, directory, freeBytes, unitBytes) };
     const options = {
       ...reserved,
-      windowBytes: this.#parts.settings.windowBytes,
-      maxLogFileBytes: Math.min(this.#parts.settings.maxSegmentBytes, (unitBytes ?? Infinity) / 4),
+      windowBytes: this.#dependencies.settings.windowBytes,
+      maxLogFileBytes: Math.min(this.#dependencies.settings.maxSegmentBytes, (unitBytes ?? Infinity) / 4),
       whenFull: (error: RaftKvError) => diskSpace.waitToRetryWrite(error),
     };
     void openServerStorage(fs, STATE_DIRECTORY, this.id, options)
@@ -252,29 +257,29 @@ export class SimServer implements PeerEndpoint {
   }
 
   #startEngine(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenedStorageParts): void {
-    const { checks, network, settings } = this.#parts;
+    const { checks, network, settings } = this.#dependencies;
     this.#trace("recovered", describeRecovered(recovered));
-    if (this.#wasRepairAttempted && checks.onRepaired(this.id, recovered) === "rejoined")
-      process.scheduleInput(0, () => this.#parts.onFilesReplaced(this));
+    if (this.#wasRepairAttempted && checks.recordAndClassifyRepair(this.id, recovered) === "rejoined")
+      process.scheduleInput(0, () => this.#dependencies.onFilesReplaced(this));
     this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
     this.#wasRepairAttempted = false;
     checks.onServerStarted(this.id, recovered, this.isDamaged);
     this.isDamaged &&= recovered.snapshot?.state.store.segments.hasDamagedSegment === true;
     const queues = new PeerTrafficChecker(this.id, settings);
-    const machine = new ObservedStateMachine(this.id, checks, this.#parts);
+    const machine = new ObservedStateMachine(this.id, checks, this.#dependencies);
     const engine: Engine = createEngine({
-      ...nodeOptions(this.id, this.#parts),
+      ...nodeOptions(this.id, this.#dependencies),
       clock: process,
       timeOfDay: () => {
         const voters = votersOf(engine.node.status().configuration).length;
         return serverTimeOfDayMs(this.id, process, settings.clockDrift > 0, voters);
       },
-      transport: observeTransport(network.transport(this.id, process), this, checks, queues),
-      storage: observeStorage(storage, {
+      transport: observeTransport(network.createTransport(this.id, process), this, checks, queues),
+      storage: wrapStorageWithChecks(storage, {
         id: this.id,
         checks,
-        node: () => checks.fullLogView(engine.node),
-        faultCounter: this.#parts.faultCounter,
+        node: () => checks.nodeViewWithEvictedEntries(engine.node),
+        faultCounter: this.#dependencies.faultCounter,
         filePaths: serverPaths(STATE_DIRECTORY, this.id),
         filesAfterPowerLoss: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),
         onPersisted: () => this.#onPersisted(),
@@ -283,16 +288,16 @@ export class SimServer implements PeerEndpoint {
       reserve,
       recovered,
       machine,
-      createLeaderLink: () => new SimLeaderLink(this.id, process, this.#parts),
+      createLeaderLink: () => new SimLeaderLink(this.id, process, this.#dependencies),
       onEvent: (event) => this.#handleEvent(event),
       onFailure: (error) => this.#onStorageFailure(error),
     });
     const { node } = engine;
-    const services = startServices(engine, process, this.#parts);
+    const services = startServices(engine, process, this.#dependencies);
     const running = { process, node, storage, machine, peerTrafficChecker: queues, services };
     this.#state = { kind: "running", ...running, pendingClientCalls: new Set(), isStopping: false };
     checks.timeoutChecker.onServerStarted(this.id);
-    this.#peerRequestHandler = new PeerRequestHandler(this, this.#parts, () =>
+    this.#peerRequestHandler = new PeerRequestHandler(this, this.#dependencies, () =>
       this.#notifyCrashPoint("voted"),
     );
     this.fileRecovery.serveRecoveryRpcs(process, engine, recovered.identity);
@@ -305,8 +310,8 @@ export class SimServer implements PeerEndpoint {
    * may vote again.
    */
   #onPersisted(): void {
-    checkSurvivesPowerLoss(this, this.#parts);
-    const { checks, onCaughtUp } = this.#parts;
+    checkSurvivesPowerLoss(this, this.#dependencies);
+    const { checks, onCaughtUp } = this.#dependencies;
     if (!this.#isCatchingUp || checks.electionChecker.abstains(this.id)) return;
     this.#isCatchingUp = false;
     onCaughtUp(this);
@@ -314,25 +319,25 @@ export class SimServer implements PeerEndpoint {
 
   #handleEvent(event: NodeEvent): void {
     this.#trace(event.kind, event);
-    reportNodeEventToChecks(this, event, this.#parts);
+    reportNodeEventToChecks(this, event, this.#dependencies);
     if (event.kind === "valueMissing")
-      this.#parts.checks.stateMachineChecker.stampChecker.mayHaveLostStamps = true;
+      this.#dependencies.checks.stateMachineChecker.stampChecker.mayHaveLostStamps = true;
     // A follower emits "refused" only if its leader has broken Raft's rules, so the event is a violation.
     if (event.kind === "refused") {
       const what = `server ${this.id} refuses the leader of term ${event.term}: ${event.why}`;
-      this.#parts.fail(new Violation("Server invariants", what));
+      this.#dependencies.fail(new Violation("Server invariants", what));
     }
     this.#notifyCrashPoint(crashPointOfEvent(event.kind));
   }
 
   #notifyCrashPoint(point: CrashPoint | null): void {
-    if (point !== null) this.#parts.onCrashPoint(this, point);
+    if (point !== null) this.#dependencies.onCrashPoint(this, point);
   }
 
   #onStartFailed(error: unknown): void {
     const code = error instanceof RaftKvError ? error.code : null;
     if (code === null) {
-      this.#parts.fail(error);
+      this.#dependencies.fail(error);
     } else if (code === "io" || code === "diskFull") {
       this.#trace("cannot start", { error: String(error) });
       if (code === "io") this.losePower();
@@ -342,31 +347,33 @@ export class SimServer implements PeerEndpoint {
       this.#trace("refuses to start with damaged files", { error: String(error) });
       this.kill();
       this.#state = { kind: "refused" };
-      this.#parts.onStartRefused(this);
+      this.#dependencies.onStartRefused(this);
     } else {
-      this.#parts.fail(new Violation("Recovery", `server ${this.id} refuses to start: ${String(error)}`));
+      this.#dependencies.fail(
+        new Violation("Recovery", `server ${this.id} refuses to start: ${String(error)}`),
+      );
     }
   }
 
   /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
   #onStorageFailure(error: unknown): void {
-    if (error instanceof RetiredFilesError) {
+    if (error instanceof EarlierIncarnationError) {
       // A rejoin of this server was committed, but interrupted before it replaced the server's files. The next repair
       // then rebuilt the old files. The cluster rejects them, because they predate the rejoin.
       this.#trace("ends because its files are retired");
       this.kill();
       this.isDamaged = true;
-      this.#markForRepair(markRetired);
+      this.#markForRepair(markAsEarlierIncarnation);
     } else if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
       this.#trace("ends because a file is damaged", { error: error.message });
       this.kill();
-      if (error instanceof DamagedValue) this.#markForRepair(markDamaged);
+      if (error instanceof DamagedValueError) this.#markForRepair(markDamaged);
       else this.#restartLater();
     } else if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
-      this.#parts.fail(error);
+      this.#dependencies.fail(error);
     } else if (error.code === "diskFull") {
       const message = `server ${this.id} ends because its disk is full: ${error.message}`;
-      this.#parts.fail(new Violation("Full disk", message));
+      this.#dependencies.fail(new Violation("Full disk", message));
     } else {
       this.#trace("ends because its disk failed", { error: error.message });
       this.losePower();
@@ -380,13 +387,13 @@ export class SimServer implements PeerEndpoint {
    */
   #markForRepair(mark: typeof markDamaged): void {
     // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
-    mark(this.disk.directFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});
+    mark(this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
-    this.#parts.onStartRefused(this);
+    this.#dependencies.onStartRefused(this);
   }
 
   #restartLater(): void {
-    this.#parts.timeline.schedule(RESTART_DELAY_US, () => this.start());
+    this.#dependencies.timeline.schedule(RESTART_DELAY_US, () => this.start());
   }
 
   handleRequest(request: PeerRequest, reply: (reply: PeerReply | null) => void): void {
@@ -404,7 +411,7 @@ export class SimServer implements PeerEndpoint {
     const stopped = (): void => {
       if (this.#state !== state) return;
       if (role === "leader" && node.status().currentTerm > currentTerm)
-        this.#parts.faultCounter.increment("transferOnStop");
+        this.#dependencies.faultCounter.increment("transferOnStop");
       this.kill();
       this.#restartLater();
     };
@@ -418,18 +425,18 @@ export class SimServer implements PeerEndpoint {
     this.fileRecovery.endAttempt();
     if ("process" in this.#state) {
       this.#state.process.kill();
-      this.#parts.rpcNetwork.onProcessEnded(this.#state.process);
+      this.#dependencies.rpcNetwork.onProcessEnded(this.#state.process);
       this.#state = { kind: "down" };
     }
     this.disk.onProcessDied();
-    this.#parts.network.idleConnections.onProcessEnded(this.id);
+    this.#dependencies.network.idleConnections.onProcessEnded(this.id);
     this.#trace("is killed");
   }
 
   /** Kills the process and drops a random part of the unsynced writes. */
   losePower(): void {
     this.kill();
-    this.#parts.network.idleConnections.onPowerLost(this.id);
+    this.#dependencies.network.idleConnections.onPowerLost(this.id);
     this.disk.losePower();
     this.#trace("loses power");
   }
@@ -445,11 +452,11 @@ export class SimServer implements PeerEndpoint {
   resume(): void {
     if (this.#state.kind !== "running" || !this.#state.process.isPaused) return;
     this.#trace("is resumed");
-    this.#parts.checks.timeoutChecker.onServerResumed(this.id);
+    this.#dependencies.checks.timeoutChecker.onServerResumed(this.id);
     this.#state.process.resume();
   }
 
   #trace(what: string, detail?: unknown): void {
-    this.#parts.recordTraceEvent({ subject: `server ${this.id}`, what, detail });
+    this.#dependencies.recordTraceEvent({ subject: `server ${this.id}`, what, detail });
   }
 }

@@ -6,16 +6,16 @@ import { MemberRateLimiter } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
 import { AuthGuard } from "../../auth/guard.ts";
 import { PLAIN_AUTHENTICATOR } from "../../auth/identity.ts";
-import { Passwords, type PasswordHasher } from "../../auth/passwords.ts";
+import { PasswordService, type PasswordHasher } from "../../auth/passwords.ts";
 import { createUserAuthView, Authorizer } from "../../auth/rights.ts";
 import { Tokens } from "../../auth/tokens.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Random } from "../../base/random.ts";
-import { Addresses } from "../../net/member-addresses.ts";
+import { MemberAddressBook } from "../../net/member-addresses.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { Method } from "../../net/grpc/server/server-call.ts";
-import { TurnQueue, type TurnClock } from "../../net/grpc/server/turn-queue.ts";
+import { FairScheduler, type EventLoopClock } from "../../net/grpc/server/turn-queue.ts";
 import type { Routing } from "../../routing/routing.ts";
 import type { Engine } from "../../server/engine.ts";
 import { installResendCheck } from "../checks/waiting-writes.ts";
@@ -24,7 +24,7 @@ import { LEADER_LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
 import { createNativeGetHandler } from "./native-get.ts";
-import { Audit } from "../../api/journal/audit.ts";
+import { ClientActionAuditor } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
 
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
@@ -33,7 +33,7 @@ const WATCH_RESPONSE_BYTES_CHOICES = [100, 100, 3000] as const;
 /** The longest simulated delay between two runs of the task queue. */
 const MAX_TURN_DELAY_US = 2000;
 /**
- * The longest simulated duration of a task. It exceeds the time that `TurnQueue` may run before yielding, so some tasks
+ * The longest simulated duration of a task. It exceeds the time that `FairScheduler` may run before yielding, so some tasks
  * force a yield.
  */
 const MAX_TASK_DURATION_MS = 10;
@@ -47,13 +47,13 @@ const PLAINTEXT_PASSWORD_HASHER: PasswordHasher = {
   verify: (password, hash) => Promise.resolve(password.toString("latin1") === hash),
 };
 
-const DEFAULT_ADDRESSES = new Addresses(defaultConfig(), []);
+const DEFAULT_ADDRESSES = new MemberAddressBook(defaultConfig(), []);
 
 /**
  * A clock that advances whenever it is read, to simulate CPU time. Work otherwise takes no virtual time, so the task
  * queue would finish every long read without yielding.
  */
-class CpuTimeClock implements TurnClock {
+class ClockWithSimulatedCpuCost implements EventLoopClock {
   /** If set, each turn takes this long and runs a single task. If null, durations are random. */
   fixedTurnDurationUs: number | null = null;
   readonly #clock: SimProcess;
@@ -96,7 +96,7 @@ function acceleratedClock(clock: Clock, speed: number): Clock {
 export interface SimServices {
   readonly routing: Routing;
   /** The task queue's clock, exposed so that a fault can slow reads down. Unused if `settings.rangeClients` is 0. */
-  readonly cpuTimeClock: Pick<CpuTimeClock, "fixedTurnDurationUs">;
+  readonly cpuTimeClock: Pick<ClockWithSimulatedCpuCost, "fixedTurnDurationUs">;
   /** The gRPC methods, by path. */
   readonly methods: ReadonlyMap<string, Method>;
 }
@@ -109,8 +109,13 @@ export function startServices(
   const { node, machine, routing } = engine;
   const { id } = node.status();
   clock.extraTurnDelayUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
-  installResendCheck(routing.writes, { serverId: id, clock, linkTimeoutMs: LEADER_LINK_TIMEOUT_MS, fail });
-  const busyClock = new CpuTimeClock(clock, random);
+  installResendCheck(routing.writeRouting, {
+    serverId: id,
+    clock,
+    linkTimeoutMs: LEADER_LINK_TIMEOUT_MS,
+    fail,
+  });
+  const busyClock = new ClockWithSimulatedCpuCost(clock, random);
   // Pass `Tokens` only the auth state, so that it cannot see the store's wall-clock timestamps. In the simulator,
   // `Tokens` runs on the monotonic clock, and must not compare the two kinds of time.
   const users = {
@@ -125,22 +130,22 @@ export function startServices(
     authenticator: PLAIN_AUTHENTICATOR,
     getAuthState: () => authority,
   });
-  const rights = new Authorizer(guard, node, machine, machine);
-  const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
+  const authorizer = new Authorizer(guard, node, machine, machine);
+  const queue = new FairScheduler(settings.rangeClients > 0 ? busyClock : clock);
   const log = createLogger("server", String(id));
   const journal = new Journal({ memberId: id, processId: "", clock, timeOfDay: () => clock.nowMs(), log });
   const etcd = new EtcdServices({
     ...engine,
     tokens,
-    passwords: new Passwords(clock, "simulated", undefined, PLAINTEXT_PASSWORD_HASHER),
-    waitUntilUsersSaved: () => Promise.resolve(),
+    passwords: new PasswordService(clock, "simulated", undefined, PLAINTEXT_PASSWORD_HASHER),
+    waitUntilUsersSavedToDisk: () => Promise.resolve(),
     checkPeersCanAuthenticate: () => Promise.resolve(),
     clock,
     log,
-    audit: new Audit(journal, clock),
+    audit: new ClientActionAuditor(journal, clock),
     members: new Members(node, machine, DEFAULT_ADDRESSES, {}, { clusterId: "simulated" }),
     authenticator: PLAIN_AUTHENTICATOR,
-    rights,
+    authorizer,
     queue,
     watchSliceBytes: random.pick(WATCH_RESPONSE_BYTES_CHOICES),
     leaseTimeSource: acceleratedClock(clock, settings.leaseSpeed),
@@ -154,7 +159,7 @@ export function startServices(
   const rates = new MemberRateLimiter({
     memberId: id,
     clock,
-    tally: etcd.limitTally,
+    limitViolationTracker: etcd.limitViolationTracker,
     broadcastUsage: () => {},
   });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
@@ -164,10 +169,10 @@ export function startServices(
     rateLimiter: rates,
     machine,
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights,
+    authorizer,
     clock,
   });
   const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.wrap(path, method, queue)]));
-  methods.set(...createNativeGetHandler({ node, rights, clock }, queue));
+  methods.set(...createNativeGetHandler({ node, authorizer, clock }, queue));
   return { routing, cpuTimeClock: busyClock, methods };
 }

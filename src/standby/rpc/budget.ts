@@ -13,27 +13,27 @@ import type { Limit, SourceCost } from "../../net/wire/wire.ts";
 const USAGE_COUNTER_NAMES = ["calls", "bytes", "logEntries", "snapshots"] as const;
 const LEAKY_BUCKET_NAMES = ["callsMs", "readsMs", "logEntriesMs", "snapshotsMs", "sessionsMs"] as const;
 type LeakyBucketName = (typeof LEAKY_BUCKET_NAMES)[number];
-type UsageCounters = Record<(typeof USAGE_COUNTER_NAMES)[number], number>;
+type SourceUsageCounters = Record<(typeof USAGE_COUNTER_NAMES)[number], number>;
 
-const CALL_COST_MS = 1;
+const DEBT_PER_CALL_MS = 1;
 const MAX_BURST_CALLS = 1000;
-const LOG_ENTRY_COST_MS = 1000;
-const MAX_BURST_LOG_ENTRIES = 30;
-const MIN_SNAPSHOT_COST_MS = 5000;
+const DEBT_PER_RAFT_ENTRY_MS = 1000;
+const MAX_BURST_RAFT_ENTRIES = 30;
+const MIN_DEBT_PER_SNAPSHOT_MS = 5000;
 const SNAPSHOT_BUDGET_BYTES_PER_MS = 1024;
 /**
  * The maximum burst of snapshot downloads, depending on whether the snapshot is needed to copy users or keys. Both
  * kinds count against the same rate limit. The burst for users is smaller, so that one download remains for keys.
  */
-const MAX_BURST_SNAPSHOTS = { users: 3, keys: 4 } as const;
+const MAX_BURST_SNAPSHOTS_BY_PURPOSE = { users: 3, keys: 4 } as const;
 /** The rate-limit cost of a snapshot download is multiplied by this factor for each preceding download that went unused. */
-const UNUSED_SNAPSHOT_COST_FACTOR = 4;
+const BACKOFF_FACTOR_PER_WASTED_SNAPSHOT = 4;
 const CONNECTIONS_BEFORE_BACKOFF = 3;
 const RECONNECT_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
 /** The fraction of a RaftKV source's rate limits that the agent may use. */
-const SOURCE_RATE_LIMIT_FRACTION = 0.1;
+const AGENT_SHARE_OF_SOURCE_RATE_LIMIT = 0.1;
 
-export type SnapshotPurpose = keyof typeof MAX_BURST_SNAPSHOTS;
+export type SnapshotPurpose = keyof typeof MAX_BURST_SNAPSHOTS_BY_PURPOSE;
 
 export interface EtcdRangeBounds {
   readonly key: Buffer;
@@ -53,7 +53,7 @@ export interface SourceLoadLimits {
 }
 
 export class SourceRateLimiter {
-  readonly loadLimits: SourceLoadLimits;
+  readonly sourceLoadLimits: SourceLoadLimits;
   /**
    * True in an agent, where all calls to the source are rate-limited. False in an operator's command, where only key
    * comparisons are rate-limited.
@@ -62,36 +62,37 @@ export class SourceRateLimiter {
   /** The rate limits of a RaftKV source that may apply to the agent's user. */
   sourceRateLimits: readonly Limit[] = [];
   readonly #clock: Clock;
-  readonly #totals: UsageCounters = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
-  #savedTotals: UsageCounters = { ...this.#totals };
-  readonly #bucketEmptyAtMs = new Map<LeakyBucketName, number>();
-  #unusedSnapshotCount = 0;
+  readonly #usageTotals: SourceUsageCounters = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
+  #usageTotalsAtLastSave: SourceUsageCounters = { ...this.#usageTotals };
+  readonly #debtPaidOffAtMs = new Map<LeakyBucketName, number>();
+  #downloadsSinceLastUsefulOne = 0;
   #failedConnectionCount = 0;
 
   constructor(clock: Clock, allowance: SourceLoadLimits) {
     this.#clock = clock;
-    this.loadLimits = allowance;
+    this.sourceLoadLimits = allowance;
   }
 
-  /** Restores the state that `saveState` returned `ageMs` ago, possibly in another process. */
+  /** Restores the state that `captureStateForSaving` returned `ageMs` ago, possibly in another process. */
   restoreState(saved: SourceCost, ageMs: number): void {
-    for (const name of USAGE_COUNTER_NAMES) this.#totals[name] += saved[name] - this.#savedTotals[name];
+    for (const name of USAGE_COUNTER_NAMES)
+      this.#usageTotals[name] += saved[name] - this.#usageTotalsAtLastSave[name];
     for (const name of LEAKY_BUCKET_NAMES)
-      this.#bucketEmptyAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
-    this.#savedTotals = saved;
-    this.#unusedSnapshotCount = saved.unusedSnapshots;
+      this.#debtPaidOffAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
+    this.#usageTotalsAtLastSave = saved;
+    this.#downloadsSinceLastUsefulOne = saved.unusedSnapshots;
     this.#failedConnectionCount = saved.failedSessions;
   }
 
-  saveState(): SourceCost {
-    this.#savedTotals = { ...this.#totals };
+  captureStateForSaving(): SourceCost {
+    this.#usageTotalsAtLastSave = { ...this.#usageTotals };
     const debts = Object.fromEntries(
-      LEAKY_BUCKET_NAMES.map((name) => [name, this.#bucketLevelMs(name)]),
+      LEAKY_BUCKET_NAMES.map((name) => [name, this.#rateLimitDebtMs(name)]),
     ) as Record<LeakyBucketName, number>;
     return {
-      ...this.#totals,
+      ...this.#usageTotals,
       ...debts,
-      unusedSnapshots: this.#unusedSnapshotCount,
+      unusedSnapshots: this.#downloadsSinceLastUsefulOne,
       failedSessions: this.#failedConnectionCount,
     };
   }
@@ -100,119 +101,123 @@ export class SourceRateLimiter {
    * Counts a call, and returns how many milliseconds it must wait. `isLogged` means that etcd writes the call to its
    * Raft log.
    */
-  chargeCall(isLogged: boolean): number {
-    this.#totals.calls += 1;
-    const waitMs = this.#chargeIfThrottled("callsMs", CALL_COST_MS) - MAX_BURST_CALLS * CALL_COST_MS;
+  chargeCallAndGetWaitMs(isLogged: boolean): number {
+    this.#usageTotals.calls += 1;
+    const waitMs = this.#chargeIfThrottled("callsMs", DEBT_PER_CALL_MS) - MAX_BURST_CALLS * DEBT_PER_CALL_MS;
     if (!isLogged) return waitMs;
-    this.#totals.logEntries += 1;
+    this.#usageTotals.logEntries += 1;
     return Math.max(
       waitMs,
-      this.#chargeIfThrottled("logEntriesMs", LOG_ENTRY_COST_MS) - MAX_BURST_LOG_ENTRIES * LOG_ENTRY_COST_MS,
+      this.#chargeIfThrottled("logEntriesMs", DEBT_PER_RAFT_ENTRY_MS) -
+        MAX_BURST_RAFT_ENTRIES * DEBT_PER_RAFT_ENTRY_MS,
     );
   }
 
   /** The number of calls that can be made now without waiting. */
   get availableCallCount(): number {
-    return Math.max(0, MAX_BURST_CALLS - this.#bucketLevelMs("callsMs") / CALL_COST_MS);
+    return Math.max(0, MAX_BURST_CALLS - this.#rateLimitDebtMs("callsMs") / DEBT_PER_CALL_MS);
   }
 
   recordReceivedBytes(bytes: number): void {
-    this.#totals.bytes += bytes;
+    this.#usageTotals.bytes += bytes;
   }
 
   /** Returns the reads and bytes per second that a comparison may use in this key range. */
   allowedReadRates(span: EtcdRangeBounds): { readonly reads: number; readonly bytes: number } {
     const limits = this.sourceRateLimits.filter(({ prefix }) => rangeOverlapsPrefix(span, prefix));
     const shareOf = (rate: "readsPerSecond" | "readBytesPerSecond"): number =>
-      SOURCE_RATE_LIMIT_FRACTION * Math.min(...limits.map((limit) => limit[rate] ?? Infinity));
+      AGENT_SHARE_OF_SOURCE_RATE_LIMIT * Math.min(...limits.map((limit) => limit[rate] ?? Infinity));
     return {
       reads: shareOf("readsPerSecond"),
-      bytes: Math.min(this.loadLimits.readBytesPerSecond, shareOf("readBytesPerSecond")),
+      bytes: Math.min(this.sourceLoadLimits.readBytesPerSecond, shareOf("readBytesPerSecond")),
     };
   }
 
-  get readWaitMs(): number {
-    return this.#bucketLevelMs("readsMs");
+  get waitBeforeNextReadMs(): number {
+    return this.#rateLimitDebtMs("readsMs");
   }
 
   chargeRead(span: EtcdRangeBounds, bytes: number): void {
     const rates = this.allowedReadRates(span);
     const ms = 1000 * Math.max(1 / rates.reads, bytes / rates.bytes);
-    this.#addToBucket("readsMs", Math.min(ms, this.loadLimits.maxThrottleDelayMs));
+    this.#addRateLimitDebt("readsMs", Math.min(ms, this.sourceLoadLimits.maxThrottleDelayMs));
   }
 
   /** Returns how long the agent must wait before it may download a snapshot of this size. */
-  snapshotWaitMs(bytes: number, use: SnapshotPurpose): number {
-    const credit = this.#unusedSnapshotCount > 1 ? 0 : MAX_BURST_SNAPSHOTS[use] - 1;
+  waitBeforeNextSnapshotMs(bytes: number, use: SnapshotPurpose): number {
+    const credit = this.#downloadsSinceLastUsefulOne > 1 ? 0 : MAX_BURST_SNAPSHOTS_BY_PURPOSE[use] - 1;
     return this.throttlesAllCalls
-      ? this.#bucketLevelMs("snapshotsMs") - credit * this.#snapshotCostMs(bytes, 0)
+      ? this.#rateLimitDebtMs("snapshotsMs") - credit * this.#debtForSnapshotMs(bytes, 0)
       : 0;
   }
 
   chargeSnapshot(bytes: number): void {
-    this.#totals.snapshots += 1;
+    this.#usageTotals.snapshots += 1;
     if (this.throttlesAllCalls)
-      this.#addToBucket("snapshotsMs", this.#snapshotCostMs(bytes, this.#unusedSnapshotCount++));
+      this.#addRateLimitDebt(
+        "snapshotsMs",
+        this.#debtForSnapshotMs(bytes, this.#downloadsSinceLastUsefulOne++),
+      );
   }
 
   /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
   refundUnsentBytes(bytes: number, receivedBytes: number): void {
-    const unused = this.#unusedSnapshotCount - 1;
+    const unused = this.#downloadsSinceLastUsefulOne - 1;
     if (this.throttlesAllCalls)
-      this.#addToBucket(
+      this.#addRateLimitDebt(
         "snapshotsMs",
-        this.#snapshotCostMs(receivedBytes, unused) - this.#snapshotCostMs(bytes, unused),
+        this.#debtForSnapshotMs(receivedBytes, unused) - this.#debtForSnapshotMs(bytes, unused),
       );
   }
 
-  recordSnapshotUsed(): void {
-    this.#unusedSnapshotCount = 0;
+  resetSnapshotBackoff(): void {
+    this.#downloadsSinceLastUsefulOne = 0;
   }
 
-  get reconnectWaitMs(): number {
-    return this.#bucketLevelMs("sessionsMs");
+  get waitBeforeReconnectMs(): number {
+    return this.#rateLimitDebtMs("sessionsMs");
   }
 
   /**
    * Records a new connection to the source. The connection counts as failed until the standby has caught up, so that an
    * agent in a crash loop also backs off.
    */
-  recordConnection(): void {
+  increaseReconnectBackoff(): void {
     const restMs = backoffMs(
       RECONNECT_BACKOFF,
       Math.max(0, ++this.#failedConnectionCount - CONNECTIONS_BEFORE_BACKOFF),
     );
-    this.#addToBucket("sessionsMs", Math.min(restMs, this.loadLimits.maxThrottleDelayMs));
+    this.#addRateLimitDebt("sessionsMs", Math.min(restMs, this.sourceLoadLimits.maxThrottleDelayMs));
   }
 
   resetReconnectBackoff(): void {
     this.#failedConnectionCount = 0;
-    this.#bucketEmptyAtMs.delete("sessionsMs");
+    this.#debtPaidOffAtMs.delete("sessionsMs");
   }
 
-  #snapshotCostMs(bytes: number, unused: number): number {
+  #debtForSnapshotMs(bytes: number, unused: number): number {
     const ms =
-      Math.max(MIN_SNAPSHOT_COST_MS, bytes / SNAPSHOT_BUDGET_BYTES_PER_MS) *
-      UNUSED_SNAPSHOT_COST_FACTOR ** unused;
-    return Math.min(ms, this.loadLimits.maxThrottleDelayMs);
+      Math.max(MIN_DEBT_PER_SNAPSHOT_MS, bytes / SNAPSHOT_BUDGET_BYTES_PER_MS) *
+      BACKOFF_FACTOR_PER_WASTED_SNAPSHOT ** unused;
+    return Math.min(ms, this.sourceLoadLimits.maxThrottleDelayMs);
   }
 
   /** Adds `ms` to one leaky bucket, and returns how long the bucket now takes to drain. Returns 0 if calls are not throttled. */
   #chargeIfThrottled(name: LeakyBucketName, ms: number): number {
     if (!this.throttlesAllCalls) return 0;
-    this.#addToBucket(name, ms);
-    return this.#bucketLevelMs(name);
+    this.#addRateLimitDebt(name, ms);
+    return this.#rateLimitDebtMs(name);
   }
 
-  #addToBucket(name: LeakyBucketName, ms: number): void {
-    this.#bucketEmptyAtMs.set(
+  #addRateLimitDebt(name: LeakyBucketName, ms: number): void {
+    this.#debtPaidOffAtMs.set(
       name,
-      Math.max(this.#clock.nowMs(), this.#bucketEmptyAtMs.get(name) ?? -Infinity) + ms,
+      Math.max(this.#clock.nowMs(), this.#debtPaidOffAtMs.get(name) ?? -Infinity) + ms,
     );
   }
 
-  #bucketLevelMs(name: LeakyBucketName): number {
-    return Math.max(0, Math.floor((this.#bucketEmptyAtMs.get(name) ?? -Infinity) - this.#clock.nowMs()));
+  #rateLimitDebtMs(name: LeakyBucketName): number {
+    return Math.max(0, Math.floor((this.#debtPaidOffAtMs.get(name) ?? -Infinity) - this.#clock.nowMs()));
   }
 }
 

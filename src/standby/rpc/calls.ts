@@ -32,14 +32,14 @@ export async function countKeysAtRevision(cluster: RpcTarget, revision: Revision
 
 /** Resolves to whether authentication is enabled. It tries an empty login, because a failed login adds no entry to etcd's log. */
 export async function probeAuthEnabled(source: ClusterLink): Promise<boolean> {
-  const answer = await source.callOnce(RPCS.authenticate, {}).catch((error: unknown) => error);
+  const answer = await source.callWithoutLoginRetry(RPCS.authenticate, {}).catch((error: unknown) => error);
   if (hasErrorName(answer, "authOff")) return false;
   if (hasErrorName(answer, "wrongPassword")) return true;
   throw answer;
 }
 
 /** Checks that the client has root's permissions, logging in if necessary. Rejects with ClusterCallError if it does not. */
-export async function requireRoot(source: ClusterLink): Promise<void> {
+export async function requireRootPermissions(source: ClusterLink): Promise<void> {
   if (source.isRaftKv || (await probeAuthEnabled(source))) await source.call(USER_LIST_RPC, {});
 }
 
@@ -49,6 +49,6 @@ export function parseEtcdVersion(text: string): { readonly minor: number; readon
   return { minor, patch };
 }
 
-export function followPreconditionError(why: string): RaftKvError {
+export function standbyPreconditionError(why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", why);
 }

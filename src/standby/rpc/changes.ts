@@ -3,13 +3,13 @@ import { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { isCompacted } from "../../client-core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { encodeVersionItem } from "../../engine/kv/standby/items.ts";
+import { encodeCopiedKeyVersion } from "../../engine/kv/standby/items.ts";
 import {
-  EVENT,
+  EVENT_FIELDS,
   HEADER_FIELD,
-  KEY_VALUE,
-  RESPONSE_HEADER,
-  WATCH_RESPONSE,
+  KEY_VALUE_FIELDS,
+  RESPONSE_HEADER_FIELDS,
+  WATCH_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { findProtoField, protoIdField, protoIntegerField } from "../../etcd-files/items.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
@@ -49,16 +49,20 @@ export async function* changesAfter(
   let open = null as RevisionChanges | null;
   for await (const response of link.stream(RPCS.watch, request)) {
     const latest = watchResponseRevision(link, response);
-    for (const cursor = new MessageCursor(response); cursor.seekToTag(bytesTag(WATCH_RESPONSE.events));) {
-      const version = findProtoField(cursor.readBytes(), bytesTag(EVENT.kv))?.readBytes() ?? Buffer.alloc(0);
-      const revision = protoIntegerField(version, KEY_VALUE.mod_revision);
+    for (
+      const cursor = new MessageCursor(response);
+      cursor.seekToTag(bytesTag(WATCH_RESPONSE_FIELDS.events));
+    ) {
+      const version =
+        findProtoField(cursor.readBytes(), bytesTag(EVENT_FIELDS.kv))?.readBytes() ?? Buffer.alloc(0);
+      const revision = protoIntegerField(version, KEY_VALUE_FIELDS.mod_revision);
       if (open === null && isLossy && (revision === last + 1 || revision < latest))
         await requireUncompacted(link, revision);
       if (open !== null && open.revision !== revision) yield open;
       if (open?.revision !== revision) open = { revision, items: [] };
-      open.items.push(encodeVersionItem(version));
+      open.items.push(encodeCopiedKeyVersion(version));
     }
-    if (open === null || protoIntegerField(response, WATCH_RESPONSE.fragment) !== 0) continue;
+    if (open === null || protoIntegerField(response, WATCH_RESPONSE_FIELDS.fragment) !== 0) continue;
     yield open;
     open = null;
   }
@@ -68,9 +72,9 @@ export async function* changesAfter(
 /** Returns the revision in the header. Throws if the response ends the watch. */
 function watchResponseRevision(link: ClusterLink, response: Buffer): Revision {
   const header = findProtoField(response, bytesTag(HEADER_FIELD))?.readBytes() ?? Buffer.alloc(0);
-  link.requireSameCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER.cluster_id)}`));
-  if (protoIntegerField(response, WATCH_RESPONSE.canceled) === 0)
-    return protoIntegerField(header, RESPONSE_HEADER.revision);
+  link.requireSameCluster(BigInt(`0x${protoIdField(header, RESPONSE_HEADER_FIELDS.cluster_id)}`));
+  if (protoIntegerField(response, WATCH_RESPONSE_FIELDS.canceled) === 0)
+    return protoIntegerField(header, RESPONSE_HEADER_FIELDS.revision);
   const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);
   throw compacted > 0
     ? new WatchCompactedError(Number(compacted))

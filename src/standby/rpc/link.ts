@@ -4,14 +4,14 @@
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
-import { callWithLoginRetry, DirectTransport } from "../../client-core/direct.ts";
+import { callWithLoginRetry, SingleAttemptTransport } from "../../client-core/direct.ts";
 import { Login, type Account } from "../../client-core/login.ts";
 import {
   classify,
   findErrorStatus,
   errorStatusOf,
   isPermissionDenied,
-  type ErrorClass,
+  type ErrorClassification,
 } from "../../client-core/classify.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
@@ -33,10 +33,10 @@ const KEY_READ_OVERHEAD_BYTES = 256;
  * Matches the gRPC paths of the agent's calls that etcd writes to its Raft log. `#addsLogEntry` handles two exceptions:
  * etcd does not log an empty login, and RaftKV logs none of the agent's Auth calls.
  */
-const RAFT_LOGGED_PATH_PATTERN = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
+const RPC_ADDS_RAFT_ENTRY_PATTERN = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
 /** Maps the class of a gRPC error to the code of a ClusterCallError. Unlisted classes become "failedPrecondition". */
-const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClass["code"], ErrorCode>> = {
+const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClassification["code"], ErrorCode>> = {
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
@@ -50,7 +50,7 @@ const LOGIN_HINTS = {
     "give the rights of root with --user, --source-user or --cert. It has the passwords that it has last copied from the source",
 } as const;
 
-export interface ClusterAccess {
+export interface ClusterLinkOptions {
   readonly name: "source" | "standby";
   /** The cluster's addresses, each as "host:port". */
   readonly addresses: readonly string[];
@@ -75,7 +75,7 @@ export function keyReadCostBytes({ key, value }: KeyValue): number {
 
 /** A failed call to the source or the standby. The code is "unavailable" if a retry or another member may succeed. */
 class ClusterCallError extends RaftKvError {
-  constructor({ name }: ClusterAccess, address: string, status: GrpcError) {
+  constructor({ name }: ClusterLinkOptions, address: string, status: GrpcError) {
     const code = isPermissionDenied(status)
       ? "permissionDenied"
       : (ERROR_CODE_BY_CLASS[classify(errorStatusOf(status)).code] ?? "failedPrecondition");
@@ -107,30 +107,30 @@ export class ClusterLink implements Disposable {
   /** Whether the last call of `fetchMetric` has found a value. */
   didLastMetricFetchSucceed = false;
   /** True if every member runs at least the connected member's minor version of etcd. Null until first checked. */
-  hasClustersLowestMinorVersion: boolean | null = null;
+  noMemberRunsOlderMinorVersion: boolean | null = null;
   readonly rateLimiter: SourceRateLimiter | null;
-  readonly #access: ClusterAccess;
-  readonly #throttleCondition: ConditionVariable;
-  readonly #transport: DirectTransport;
+  readonly #connectionOptions: ClusterLinkOptions;
+  readonly #throttleConditionVariable: ConditionVariable;
+  readonly #transport: SingleAttemptTransport;
   readonly #login: Login;
-  #connectionCount = 0;
+  #connectionsOpenedSoFar = 0;
 
-  constructor(cluster: ClusterAccess, address: string) {
-    this.#access = cluster;
+  constructor(cluster: ClusterLinkOptions, address: string) {
+    this.#connectionOptions = cluster;
     this.address = address;
     this.rateLimiter = cluster.budget ?? null;
-    this.#throttleCondition = new ConditionVariable(cluster.dialer.network.clock);
+    this.#throttleConditionVariable = new ConditionVariable(cluster.dialer.network.clock);
     this.#login = new Login(cluster.loadAccounts, cluster.dialer.network.clock);
     const client = cluster.dialer.newClient(address, {
       maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: STREAM_WINDOW_BYTES,
       silenceMs: IDLE_CONNECTION_TIMEOUT_MS,
       metadata: () => {
-        this.#connectionCount += 1;
+        this.#connectionsOpenedSoFar += 1;
         return [];
       },
     });
-    this.#transport = new DirectTransport(client, {
+    this.#transport = new SingleAttemptTransport(client, {
       toCallerError: (status) => new ClusterCallError(cluster, address, status),
       onBytesReceived: (bytes) => this.rateLimiter?.recordReceivedBytes(bytes),
     });
@@ -138,7 +138,7 @@ export class ClusterLink implements Disposable {
 
   /** Whether this connection has neither a login token nor a client certificate with a user name. */
   get isAnonymous(): boolean {
-    return this.#login.token === null && !this.#access.certificateName;
+    return this.#login.token === null && !this.#connectionOptions.certificateName;
   }
 
   call<Request, Response extends object>(
@@ -147,9 +147,9 @@ export class ClusterLink implements Disposable {
     timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
     return callWithLoginRetry(
-      () => this.callOnce(rpc, request, timeoutMs),
+      () => this.callWithoutLoginRetry(rpc, request, timeoutMs),
       this.#login,
-      (account) => this.callOnce(RPCS.authenticate, account, 2 * LINK_CALL_TIMEOUT_MS),
+      (account) => this.callWithoutLoginRetry(RPCS.authenticate, account, 2 * LINK_CALL_TIMEOUT_MS),
     );
   }
 
@@ -160,7 +160,7 @@ export class ClusterLink implements Disposable {
   async readRangeThrottled(
     request: EtcdRangeBounds & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
-    await this.#waitForRateLimit(this.rateLimiter?.readWaitMs);
+    await this.#waitForRateLimit(this.rateLimiter?.waitBeforeNextReadMs);
     const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_TIMEOUT_MS);
     this.rateLimiter?.chargeRead(
       request,
@@ -171,8 +171,8 @@ export class ClusterLink implements Disposable {
 
   /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
   async fetchMetric(name: string): Promise<number | null> {
-    await this.#waitForRateLimit(this.rateLimiter?.chargeCall(false));
-    const text = (await this.#access.metrics?.(this.address)) ?? "";
+    await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(false));
+    const text = (await this.#connectionOptions.metrics?.(this.address)) ?? "";
     this.rateLimiter?.recordReceivedBytes(text.length);
     const line = text.split("\n").find((each) => each.startsWith(`${name} `));
     const value = Number.parseFloat(line?.slice(name.length) ?? "");
@@ -185,7 +185,7 @@ export class ClusterLink implements Disposable {
     rpc: Rpc<Request, unknown>,
     request: NoInfer<Request>,
   ): AsyncGenerator<Buffer, void> {
-    await this.#waitForRateLimit(this.rateLimiter?.chargeCall(false));
+    await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(false));
     for await (const message of this.#transport.stream(rpc, request, this.#authMetadataFor(rpc.path))) {
       this.#throwIfReconnected();
       yield message;
@@ -200,22 +200,26 @@ export class ClusterLink implements Disposable {
   }
 
   unavailableError(why: string): ClusterCallError {
-    return new ClusterCallError(this.#access, this.address, new GrpcError(STATUS.unavailable, why));
+    return new ClusterCallError(
+      this.#connectionOptions,
+      this.address,
+      new GrpcError(STATUS.unavailable, why),
+    );
   }
 
   [Symbol.dispose](): void {
-    this.#connectionCount = Infinity;
-    this.#throttleCondition.end();
+    this.#connectionsOpenedSoFar = Infinity;
+    this.#throttleConditionVariable.close();
     this.#transport[Symbol.dispose]();
   }
 
   /** Sends one call. Unlike `call`, it does not log in and retry when the call is denied. */
-  async callOnce<Request, Response extends object>(
+  async callWithoutLoginRetry<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: Request,
     timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
-    await this.#waitForRateLimit(this.rateLimiter?.chargeCall(this.#addsLogEntry(rpc, request)));
+    await this.#waitForRateLimit(this.rateLimiter?.chargeCallAndGetWaitMs(this.#addsLogEntry(rpc, request)));
     const response = await this.#transport.send(rpc, request, {
       timeoutMs,
       metadata: this.#authMetadataFor(rpc.path),
@@ -228,23 +232,23 @@ export class ClusterLink implements Disposable {
   #addsLogEntry<Request>({ path, requestSerialize }: Rpc<Request, unknown>, request: Request): boolean {
     if (this.isRaftKv && path.includes(".Auth/")) return false;
     return (
-      RAFT_LOGGED_PATH_PATTERN.test(path) &&
+      RPC_ADDS_RAFT_ENTRY_PATTERN.test(path) &&
       (path !== RPCS.authenticate.path || requestSerialize(request).length > 0)
     );
   }
 
   async #waitForRateLimit(ms: number = 0): Promise<void> {
-    if (ms > 0) await this.#throttleCondition.pause(ms);
+    if (ms > 0) await this.#throttleConditionVariable.pause(ms);
     this.#throwIfReconnected();
   }
 
   #throwIfReconnected(): void {
-    if (this.#connectionCount > 1) throw this.unavailableError("the connection has ended");
+    if (this.#connectionsOpenedSoFar > 1) throw this.unavailableError("the connection has ended");
   }
 
   #authMetadataFor(path: string): Metadata {
     // Send no token with a login, because etcd refuses the login if the token is invalid.
     const token = path === RPCS.authenticate.path ? null : this.#login.token;
-    return token === null ? this.#access.dialer.credentials(this.address) : [["token", token]];
+    return token === null ? this.#connectionOptions.dialer.credentials(this.address) : [["token", token]];
   }
 }

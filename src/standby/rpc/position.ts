@@ -20,13 +20,16 @@ const BACKLOG_ESTIMATE_SAFETY_FACTOR = 4;
  */
 export async function readSourcePosition(source: ClusterLink): Promise<SourcePosition> {
   return {
-    ...(await readMemberPosition(source, LINK_CALL_TIMEOUT_MS)),
+    ...(await fetchConnectedMemberPosition(source, LINK_CALL_TIMEOUT_MS)),
     revision: await latestRevision(source),
   };
 }
 
 /** Resolves to the connected member's own term, applied index, database size and revision, which may be behind its leader's. */
-export async function readMemberPosition(source: ClusterLink, timeoutMs: number): Promise<SourcePosition> {
+export async function fetchConnectedMemberPosition(
+  source: ClusterLink,
+  timeoutMs: number,
+): Promise<SourcePosition> {
   const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_RPC, {}, timeoutMs);
   return {
     member: header?.member_id.toString(16) ?? "",

@@ -9,14 +9,14 @@ import { revisionByteLength, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
 /** After a poll reports the source's revision, the watch has this long to get within the backlog limit of it. */
-const DELIVERY_TIMEOUT_MS = 1000;
+const WATCH_CATCH_UP_TIMEOUT_MS = 1000;
 /**
  * If a timer is late by more than this, assume that the process was suspended. How far its watch has fallen behind is
  * then unknown.
  */
 const MAX_TIMER_LATENESS_MS = 2000;
 /** The moving average of the revision size spans about this many revisions. */
-const MOVING_AVERAGE_REVISIONS = 64;
+const MOVING_AVERAGE_WINDOW_REVISIONS = 64;
 
 export class WatchLagMonitor {
   /** The moving average of the size of a revision. */
@@ -24,7 +24,7 @@ export class WatchLagMonitor {
   readonly #clock: Clock;
   readonly #maxBacklogBytes: number;
   #minExpectedRevision: Revision = 0;
-  #assumeSuspendedAfterMs = Infinity;
+  #assumeProcessSuspendedAtMs = Infinity;
 
   constructor(clock: Clock, maxBacklogBytes: number) {
     this.#clock = clock;
@@ -43,18 +43,19 @@ export class WatchLagMonitor {
       const bytesEach = estimateBacklogBytes(former, now, added, this.meanRevisionBytes) / added;
       const due = Math.max(this.#minExpectedRevision, now.revision - this.#maxBacklogBytes / bytesEach);
       if (this.#wasProcessSuspended()) this.#minExpectedRevision = due;
-      this.#assumeSuspendedAfterMs = this.#clock.nowMs() + DELIVERY_TIMEOUT_MS + MAX_TIMER_LATENESS_MS;
-      await pause(DELIVERY_TIMEOUT_MS);
+      this.#assumeProcessSuspendedAtMs =
+        this.#clock.nowMs() + WATCH_CATCH_UP_TIMEOUT_MS + MAX_TIMER_LATENESS_MS;
+      await pause(WATCH_CATCH_UP_TIMEOUT_MS);
       this.#minExpectedRevision = due;
-      if (!this.#wasProcessSuspended()) this.#assumeSuspendedAfterMs = Infinity;
+      if (!this.#wasProcessSuspended()) this.#assumeProcessSuspendedAtMs = Infinity;
       former = now;
     }
   }
 
   /** Counts a revision that has arrived. Returns why the watch must end; null if it may go on. */
-  recordDelivery(changes: RevisionChanges): string | null {
+  recordRevisionAndGetStopReason(changes: RevisionChanges): string | null {
     this.meanRevisionBytes +=
-      (revisionByteLength(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_REVISIONS;
+      (revisionByteLength(changes) - this.meanRevisionBytes) / MOVING_AVERAGE_WINDOW_REVISIONS;
     if (this.#wasProcessSuspended()) return "its watch was not read while this process stood still";
     return changes.revision < this.#minExpectedRevision
       ? "it writes faster than its changes arrive here"
@@ -62,6 +63,6 @@ export class WatchLagMonitor {
   }
 
   #wasProcessSuspended(): boolean {
-    return this.#clock.nowMs() > this.#assumeSuspendedAfterMs;
+    return this.#clock.nowMs() > this.#assumeProcessSuspendedAtMs;
   }
 }

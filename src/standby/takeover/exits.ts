@@ -5,16 +5,16 @@
 import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
-import { UNKNOWN_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { FALLBACK_LEASE_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { pause } from "../../base/clock.ts";
-import { followPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
+import { standbyPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
 import { StandbyWriter, type FollowContext } from "../claim.ts";
 import { readStandbyNotes } from "../notes.ts";
 import { corruptAlarmMemberIds, fenceAlarmMemberId, setFence } from "../rpc/fence.ts";
 import { IDENTIFY_TIMEOUT_MS, identifyServerAt } from "../members.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
-import { connectSource, requireRecordedSource, sourceAccessOptions } from "../source.ts";
+import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { returnToFollowing, fenceDisablesPermissionChecks } from "../users.ts";
 import {
@@ -34,7 +34,7 @@ const AGENT_REPORT_WAIT_MS = 1500;
 
 /** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */
 export async function abortTakeover(parts: FollowDependencies, standby: StandbyClient): Promise<string> {
-  const state = await standby.requireState().catch((error: unknown) => {
+  const state = await standby.fetchStandbyStateOrFail().catch((error: unknown) => {
     const { code, message } = raftKvErrorOrRethrow(error);
     throw new RaftKvError(
       code,
@@ -42,28 +42,28 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     );
   });
   if (state.isOpen)
-    throw followPreconditionError(
+    throw standbyPreconditionError(
       "the standby has taken over, and may have writes that the source lacks: the fence stays",
     );
   using source = await connectSource(sourceAccessOptions(parts, state, true), parts.clock);
-  await requireRecordedSource(parts, source, state, "elsewhere");
+  await requireClusterIsRecordedSource(parts, source, state, "elsewhere");
   const fence = fenceAlarmMemberId(standby.clusterId);
   const alarms = await corruptAlarmMemberIds(source);
   const isFull = (await source.call(STATUS_RPC, {})).errors.some((text) => text.includes("NOSPACE"));
   let warning = "";
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
-    using writer = await StandbyWriter.acquireWithRetries(parts, standby);
+    using writer = await StandbyWriter.acquireWriteAccessWithRetries(parts, standby);
     writer.applyPhaseEvent({ kind: "fencing" });
     // Mark the standby's copy as incomplete before lifting the fence, so that no takeover can finish without fencing
     // the source again.
     await writer.saveNotes({}, { kind: "changed" });
     await setFence(source, fence, false);
     await returnToFollowing({ dependencies: parts, source, writer });
-    warning = await unsafeFenceWarning({ dependencies: parts, source, writer });
-    await writer.release({ source: { members: [] } });
+    warning = await warningIfFenceDisablesAuth({ dependencies: parts, source, writer });
+    await writer.saveNotesAndReleaseWriteAccess({ source: { members: [] } });
   }
   if (alarms.some((id) => id !== fence))
-    throw followPreconditionError(
+    throw standbyPreconditionError(
       "the source is not fenced for this standby any more, but another alarm CORRUPT still refuses its writes",
     );
   if (alarms.length === 0) return `The source is not fenced.${warning}`;
@@ -72,7 +72,7 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
     : `The fence is lifted: the source takes writes again.${warning}`;
 }
 
-async function unsafeFenceWarning(context: FollowContext): Promise<string> {
+async function warningIfFenceDisablesAuth(context: FollowContext): Promise<string> {
   const { writer } = context;
   if (!(await fenceDisablesPermissionChecks(context, writer.standby))) return "";
   return writer.notes.users.isCopyingDisabled
@@ -85,10 +85,10 @@ export async function planTakeoverOfLostSource(
   parts: FollowDependencies,
   standby: StandbyClient,
 ): Promise<TakeoverPlan> {
-  const before = await standby.requireState();
+  const before = await standby.fetchStandbyStateOrFail();
   if (before.isOpen) return planAfterCompletedTakeover(parts, before);
   if (before.loads === 0)
-    throw followPreconditionError("the standby has no data: it has not finished loading its first snapshot");
+    throw standbyPreconditionError("the standby has no data: it has not finished loading its first snapshot");
   const { addresses: source, advertisedAddresses } = readStandbyNotes(before).source;
   const isForeign = (address: string): boolean => !parts.standby.addresses.includes(address);
   const addresses = [...new Set([...parts.source.addresses, ...source, ...advertisedAddresses])].filter(
@@ -101,19 +101,19 @@ export async function planTakeoverOfLostSource(
     ]);
     const alive = [...new Set(found.flat())];
     if (alive.length > 0)
-      throw followPreconditionError(
+      throw standbyPreconditionError(
         `the source is not lost: it answers at ${alive.join(", ")}. Take over without --source-is-lost, or stop it first`,
       );
   };
   await Promise.all([requireSilence(), pause(parts.clock, AGENT_REPORT_WAIT_MS)]);
-  const state = await standby.requireState();
+  const state = await standby.fetchStandbyStateOrFail();
   const { progress, snapshotLoad, comparison } = readStandbyNotes(state);
   const { upToDateAsOfMs, sourceRevision } = progress;
-  const { mismatchRevision, lastMatchAtMs } = comparison;
-  const reached = followPreconditionError('the source is not lost: "raftkv follow run" still reaches it');
+  const { mismatchRevision, lastFoundEqualAtMs } = comparison;
+  const reached = standbyPreconditionError('the source is not lost: "raftkv follow run" still reaches it');
   if (upToDateAsOfMs > before.timeMs) throw reached;
   if (state.revision > before.revision && state.revision < sourceRevision)
-    throw followPreconditionError(
+    throw standbyPreconditionError(
       '"raftkv follow run" is still copying revisions that it has received: repeat the command',
     );
   const ports = await Promise.all(addresses.map(parts.probePort));
@@ -124,11 +124,11 @@ export async function planTakeoverOfLostSource(
     `The standby has revision ${state.revision}, with every write up to ${isoTimeText(upToDateAsOfMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&
       `The revisions ${state.revision + 1} to ${sourceRevision} are known to be missing.`,
-    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${UNKNOWN_LEASE_TTL_SECONDS} s.`,
+    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${FALLBACK_LEASE_TTL_SECONDS} s.`,
     hasStaleUsers(state.notes) &&
       'The users and roles may be older than the keys. Once the standby opens, users that the source has deleted and rights that it has revoked work again. "raftkv check" warns until you have checked them.',
     mismatchRevision > 0 && `The standby differed from the source at revision ${mismatchRevision}.`,
-    lastMatchAtMs === 0 && "The standby was never proven equal to the source.",
+    lastFoundEqualAtMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
     NOT_COPIED_NOTICE,
     "The source must never serve clients again: both clusters would take writes, and a lock could have two holders.",
@@ -136,7 +136,7 @@ export async function planTakeoverOfLostSource(
   ];
   const run = async (): Promise<string> => {
     await requireSilence();
-    using writer = await StandbyWriter.acquireWithRetries(parts, standby);
+    using writer = await StandbyWriter.acquireWriteAccessWithRetries(parts, standby);
     if (writer.notes.progress.upToDateAsOfMs > before.timeMs || writer.state.loads !== state.loads)
       throw reached;
     await writer.write(
@@ -157,7 +157,7 @@ export async function respondingAddresses(
 ): Promise<readonly string[]> {
   const ownId = await standby.etcdClusterId();
   const answerers = await Promise.all(
-    addresses.map((address) => identifyServerAt(source, address, "callOnce")),
+    addresses.map((address) => identifyServerAt(source, address, "callWithoutLoginRetry")),
   );
   return addresses.filter((_, at) => (answerers[at]?.clusterId ?? ownId) !== ownId);
 }
@@ -172,7 +172,7 @@ async function addressesThatHangUp(
 ): Promise<readonly string[]> {
   const rejections = addresses.map(async (address) => {
     const endMs = clock.nowMs() + 0.9 * IDENTIFY_TIMEOUT_MS;
-    const hasFailed = (await identifyServerAt(source, address, "callOnce")) === null;
+    const hasFailed = (await identifyServerAt(source, address, "callWithoutLoginRetry")) === null;
     return hasFailed && clock.nowMs() < endMs && (await probePort(address)) === "open" ? [address] : [];
   });
   return (await Promise.all(rejections)).flat();

@@ -13,7 +13,7 @@ import { connectSource, sourceAccessOptions } from "../source.ts";
 
 const FENCE_POLL_MS = 250;
 
-export class FenceWatch {
+export class FencePoller {
   /** The standby's state as the agent last read it. */
   standbyState: StandbyState | null = null;
   /**
@@ -27,7 +27,7 @@ export class FenceWatch {
    * source to stop. Resolves after `until.end()` is called.
    */
   async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
-    for (; !until.hasEnded(); await until.pause(FENCE_POLL_MS))
+    for (; !until.isClosed(); await until.pause(FENCE_POLL_MS))
       if (this.standbyState && this.#shouldPollFence())
         await this.#pollFence(parts, this.standbyState, fence, until).catch(nullIfRaftKvError);
   }
@@ -43,7 +43,7 @@ export class FenceWatch {
     until: ConditionVariable,
   ): Promise<void> {
     using source = await connectSource(sourceAccessOptions(parts, state), parts.clock, until);
-    for (; this.#shouldPollFence() && !until.hasEnded(); await until.pause(FENCE_POLL_MS)) {
+    for (; this.#shouldPollFence() && !until.isClosed(); await until.pause(FENCE_POLL_MS)) {
       if (
         source.clusterId !== readStandbyNotes(state).source.clusterId ||
         (await corruptAlarmMemberIds(source)).includes(fence)

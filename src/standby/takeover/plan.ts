@@ -3,7 +3,7 @@ import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { latestRevision, followPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
+import { latestRevision, standbyPreconditionError, STATUS_RPC } from "../rpc/calls.ts";
 import { StandbyWriter, type ReadOnlyFollowContext } from "../claim.ts";
 import { readStandbyNotes } from "../notes.ts";
 import { corruptAlarmMemberIds, fenceAlarmMemberId, isFenceAlarmRaised } from "../rpc/fence.ts";
@@ -13,13 +13,17 @@ import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
 import {
   connectSource,
-  requireRecordedSource,
-  fetchFormerSourceWarning,
+  requireClusterIsRecordedSource,
+  fetchWarningIfFormerSourceRuns,
   sourceAccessOptions,
 } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { fenceDisablesPermissionChecks, USERS_NOT_COPIED_MESSAGE, hasUncopiedUserChanges } from "../users.ts";
-import { MIN_REQUIRED_DOWNTIME_MS, probeSourceMembers, type SourceShutdownCheck } from "./stop-check.ts";
+import {
+  MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
+  probeSourceMembers,
+  type SourceShutdownCheck,
+} from "./stop-check.ts";
 
 /** A takeover is refused if the standby needs longer than this to reach the source's current revision. */
 export const STANDBY_CATCH_UP_TIMEOUT_MS = 3000;
@@ -34,7 +38,7 @@ const TAKEOVER_STEP_TEXTS = [
   '1. Fence the source. From then on it refuses writes, with the error "corrupt cluster", and fails /health.',
   "2. Copy its last revisions, leases and users. Change no users or members from now on.",
   "3. Wait until you have stopped all its members. Until then, --abort lifts the fence.",
-  `4. Open the standby when you confirm the stop, or else after ${MIN_REQUIRED_DOWNTIME_MS / 1000} s. That cannot be undone.`,
+  `4. Open the standby when you confirm the stop, or else after ${MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS / 1000} s. That cannot be undone.`,
 ];
 
 export interface TakeoverPlan {
@@ -58,8 +62,8 @@ export async function planAfterCompletedTakeover(
   parts: FollowDependencies,
   state: StandbyState,
 ): Promise<TakeoverPlan> {
-  const problem = await fetchFormerSourceWarning(parts.source, state);
-  if (problem !== null) throw followPreconditionError(`the standby has already taken over, but ${problem}`);
+  const problem = await fetchWarningIfFormerSourceRuns(parts.source, state);
+  if (problem !== null) throw standbyPreconditionError(`the standby has already taken over, but ${problem}`);
   return { confirmationLines: [], run: async () => "The standby has already taken over." };
 }
 
@@ -67,32 +71,32 @@ export async function planAfterCompletedTakeover(
  * Resolves to the plan's text, and to whether the source is reachable. Rejects with RaftKvError if the standby must not
  * take over.
  */
-export async function planTakeover(
+export async function checkAndDescribeTakeover(
   planner: TakeoverContext,
   state: StandbyState,
 ): Promise<{ readonly lines: readonly string[]; readonly hasSource: boolean }> {
   const { dependencies, standby } = planner;
   requireConsistentStandby(state);
   const alarm = (await standby.call(STATUS_RPC, {})).errors.find((text) => text.includes("alarm"));
-  if (alarm !== undefined) throw followPreconditionError(`the standby would refuse writes: ${alarm}`);
+  if (alarm !== undefined) throw standbyPreconditionError(`the standby would refuse writes: ${alarm}`);
   const found = await connectSource(sourceAccessOptions(dependencies, state), dependencies.clock).catch(
     raftKvErrorOrRethrow,
   );
   if (found instanceof RaftKvError)
-    return { lines: await planTextForUnreachableSource(planner, state, found), hasSource: false };
+    return { lines: await describePlanForUnreachableSource(planner, state, found), hasSource: false };
   using source = found;
-  return { lines: await planTextForReachableSource(planner, state, source), hasSource: true };
+  return { lines: await describePlanForReachableSource(planner, state, source), hasSource: true };
 }
 
-async function planTextForReachableSource(
+async function describePlanForReachableSource(
   planner: TakeoverContext,
   state: StandbyState,
   source: ClusterLink,
 ): Promise<readonly string[]> {
   const { dependencies, standby, shutdownCheck } = planner;
   const notes = readStandbyNotes(state);
-  const { lastMatchAtMs } = notes.comparison;
-  await requireRecordedSource(dependencies, source, state);
+  const { lastFoundEqualAtMs } = notes.comparison;
+  await requireClusterIsRecordedSource(dependencies, source, state);
   const fence = fenceAlarmMemberId(standby.clusterId);
   const [isFenced, revision] = [
     (await corruptAlarmMemberIds(source)).includes(fence),
@@ -102,16 +106,19 @@ async function planTextForReachableSource(
   // stopped before the next takeover attempt, which then could not detect the problem.
   if (phaseOf(state).name === "sealed") {
     const writer = { state, notes };
-    if (!isFenced || (await hasSourceChanged({ dependencies, source, writer })))
+    if (!isFenced || (await sourceHasUncopiedChanges({ dependencies, source, writer })))
       await (
-        await StandbyWriter.acquireWithRetries(dependencies, standby)
-      ).release({ progress: { sourceRevision: Math.max(revision, state.revision) } }, { kind: "changed" });
+        await StandbyWriter.acquireWriteAccessWithRetries(dependencies, standby)
+      ).saveNotesAndReleaseWriteAccess(
+        { progress: { sourceRevision: Math.max(revision, state.revision) } },
+        { kind: "changed" },
+      );
   }
   await isFenceAlarmRaised(source, fence);
   if (revision < state.revision)
-    throw followPreconditionError(`the standby differs: the source has gone back to revision ${revision}`);
+    throw standbyPreconditionError(`the standby differs: the source has gone back to revision ${revision}`);
   if (notes.users.isCopyingDisabled && !isFenced)
-    throw followPreconditionError(
+    throw standbyPreconditionError(
       `${USERS_NOT_COPIED_MESSAGE}. Check those of the source, and then run "raftkv follow run --reload"`,
     );
   // If the source is already fenced, the standby may be behind: the takeover itself copies the remaining revisions.
@@ -119,11 +126,11 @@ async function planTextForReachableSource(
   const members = await probeSourceMembers(dependencies, source, notes.source.members);
   const lines = [
     `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
-    lastMatchAtMs > 0
-      ? `They were last proven equal at ${isoTimeText(lastMatchAtMs)}.`
+    lastFoundEqualAtMs > 0
+      ? `They were last proven equal at ${isoTimeText(lastFoundEqualAtMs)}.`
       : "They will be compared first.",
     ...TAKEOVER_STEP_TEXTS,
-    ...shutdownCheck.describeStopCriteria(members),
+    ...shutdownCheck.describeWhenMembersCountAsStopped(members),
     members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
       'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
     NOT_COPIED_NOTICE,
@@ -133,7 +140,7 @@ async function planTextForReachableSource(
   return lines.filter((line) => line !== false);
 }
 
-async function planTextForUnreachableSource(
+async function describePlanForUnreachableSource(
   { dependencies, shutdownCheck }: TakeoverContext,
   state: StandbyState,
   error: RaftKvError,
@@ -159,7 +166,7 @@ async function planTextForUnreachableSource(
     `The source does not answer. At ${isoTimeText(phase.atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
     "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
     "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
-    ...shutdownCheck.describeStopCriteria(members),
+    ...shutdownCheck.describeWhenMembersCountAsStopped(members),
     NOT_COPIED_NOTICE,
   ];
 }
@@ -173,7 +180,7 @@ async function waitForStandbyRevision(
     ;
     await pause(clock, TAKEOVER_POLL_INTERVAL_MS)
   ) {
-    const { revision } = await standby.requireState();
+    const { revision } = await standby.fetchStandbyStateOrFail();
     if (revision >= wanted) return;
     if (clock.nowMs() > endMs) throw standbyBehindError(revision, wanted);
   }
@@ -183,7 +190,7 @@ async function waitForStandbyRevision(
  * Resolves to whether the source's revision or users differ from the standby's copy, or the source has new members.
  * Users and members can change even while the source is fenced.
  */
-export async function hasSourceChanged(seen: ReadOnlyFollowContext): Promise<boolean> {
+export async function sourceHasUncopiedChanges(seen: ReadOnlyFollowContext): Promise<boolean> {
   const { source, writer } = seen;
   if ((await latestRevision(source)) !== writer.state.revision) return true;
   return (await hasUncopiedUserChanges(seen)) || sourceHasNewMember(seen);
@@ -198,13 +205,13 @@ export async function sourceHasNewMember({ source, writer }: ReadOnlyFollowConte
 export function requireConsistentStandby(state: StandbyState): void {
   const { mismatchRevision } = readStandbyNotes(state).comparison;
   if (phaseOf(state).name === "loading")
-    throw followPreconditionError("the standby is behind: it has not finished loading a snapshot");
+    throw standbyPreconditionError("the standby is behind: it has not finished loading a snapshot");
   if (mismatchRevision > 0)
-    throw followPreconditionError(`the standby differs from the source at revision ${mismatchRevision}`);
+    throw standbyPreconditionError(`the standby differs from the source at revision ${mismatchRevision}`);
 }
 
 export function standbyBehindError(own: number, source: number): RaftKvError {
-  return followPreconditionError(
+  return standbyPreconditionError(
     `the standby is behind: it has revision ${own}, and the source ${source}. See "raftkv follow status"`,
   );
 }

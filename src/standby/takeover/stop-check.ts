@@ -23,12 +23,12 @@ const SHUTDOWN_DRAIN_MS = 15_000;
  * How long a member must stay down to count as stopped: longer than systemd, Docker and the kubelet wait before a first
  * restart.
  */
-export const MIN_REQUIRED_DOWNTIME_MS = 30_000;
+export const MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS = 30_000;
 /**
  * If a stopped member comes back after a time T, every member must then stay down for at least this multiple of T to
  * count as stopped. The factor exceeds 2 because the kubelet doubles its restart delay each time.
  */
-const REQUIRED_DOWNTIME_MULTIPLIER = 3;
+const OBSERVED_RESTART_DELAY_MULTIPLIER = 3;
 
 /**
  * Resolves to the source's members, each with the addresses that are reachable from this machine. Only such addresses
@@ -99,7 +99,7 @@ export class SourceShutdownCheck {
   /** The ids of the members that were seen running after the operator's last confirmation. */
   readonly #memberIdsSeenRunning = new Set<string>();
   #isConfirmedByOperator = false;
-  #requiredDowntimeMs = MIN_REQUIRED_DOWNTIME_MS;
+  #requiredDowntimeMs = MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS;
 
   /** `declaredStopped`: the names or ids of the members that the operator knows to be stopped. */
   constructor(parts: FollowDependencies, declaredStopped: readonly string[]) {
@@ -117,7 +117,7 @@ export class SourceShutdownCheck {
    * Returns a line for each member that explains when it counts as stopped. Throws RaftKvError if --stopped names an
    * unknown member.
    */
-  describeStopCriteria(members: readonly SourceMember[]): readonly string[] {
+  describeWhenMembersCountAsStopped(members: readonly SourceMember[]): readonly string[] {
     const unknown = this.#membersDeclaredStopped.find(
       (each) => !members.some(({ id, name }) => each === id || each === name),
     );
@@ -173,7 +173,10 @@ export class SourceShutdownCheck {
     if (closedSinceMs === undefined && isPartlyClosed) return "draining";
     if (closedSinceMs !== undefined) {
       const downMs = this.#dependencies.clock.nowMs() - closedSinceMs;
-      this.#requiredDowntimeMs = Math.max(this.#requiredDowntimeMs, REQUIRED_DOWNTIME_MULTIPLIER * downMs);
+      this.#requiredDowntimeMs = Math.max(
+        this.#requiredDowntimeMs,
+        OBSERVED_RESTART_DELAY_MULTIPLIER * downMs,
+      );
       this.printProgress(
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
       );
@@ -190,7 +193,7 @@ export class SourceShutdownCheck {
   async #probeMemberPort({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
     const port = await this.#dependencies.probePort(address);
     if (port !== "open" || !clientAddresses.includes(address)) return port;
-    const answerer = await identifyServerAt(this.#dependencies.source, address, "callOnce");
+    const answerer = await identifyServerAt(this.#dependencies.source, address, "callWithoutLoginRetry");
     return (answerer?.memberId || id) === id ? "open" : "unknown";
   }
 }

@@ -11,7 +11,7 @@ import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { raftKvErrorOrRethrow, RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { countKeysAtRevision, latestRevision, followPreconditionError } from "../rpc/calls.ts";
+import { countKeysAtRevision, latestRevision, standbyPreconditionError } from "../rpc/calls.ts";
 import { StandbyWriter } from "../claim.ts";
 import { KeyspaceComparison } from "../comparison.ts";
 import { compareHistories } from "../continuation.ts";
@@ -27,11 +27,11 @@ import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { FollowSession } from "../session.ts";
-import { connectSource, requireRecordedSource, sourceAccessOptions } from "../source.ts";
+import { connectSource, requireClusterIsRecordedSource, sourceAccessOptions } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compareAllKeys } from "../maintenance.ts";
 import {
-  invalidateAuthVersion,
+  forceRecheckOfUsers,
   returnToFollowing,
   USERS_NOT_COPIED_MESSAGE,
   hasUncopiedUserChanges,
@@ -40,9 +40,9 @@ import { respondingAddresses } from "./exits.ts";
 import {
   standbyBehindError,
   STANDBY_CATCH_UP_TIMEOUT_MS,
-  hasSourceChanged,
+  sourceHasUncopiedChanges,
   sourceHasNewMember,
-  planTakeover,
+  checkAndDescribeTakeover,
   planAfterCompletedTakeover,
   TAKEOVER_POLL_INTERVAL_MS,
   requireConsistentStandby,
@@ -50,7 +50,7 @@ import {
 } from "./plan.ts";
 import {
   NOT_STOPPED_TEXTS,
-  MIN_REQUIRED_DOWNTIME_MS,
+  MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
   SourceShutdownCheck,
   probeSourceMembers,
 } from "./stop-check.ts";
@@ -62,38 +62,38 @@ const AGENT_REPORT_WAIT_MS = 1500;
  * the takeover fails, because the fence may have been lifted unnoticed. The time is enough for an election or a
  * restart. The limit counts as exceeded at once if a majority may be running but none of its members can be reached.
  */
-const MAX_UPTIME_SINCE_FENCE_CHECK_MS = 15_000;
+const MAX_TIME_WITH_FENCE_UNVERIFIED_MS = 15_000;
 
 type ConfirmationPrompt = Parameters<TakeoverPlan["run"]>[1];
 
 export class Takeover implements Disposable {
   readonly #dependencies: FollowDependencies;
-  readonly #standby: StandbyClient;
+  readonly #standbyClient: StandbyClient;
   readonly #shutdownCheck: SourceShutdownCheck;
-  readonly #interruptCondition: ConditionVariable;
+  readonly #interruptConditionVariable: ConditionVariable;
   #source: ClusterLink | null = null;
   #printProgress: (line: string) => void = () => {};
   /** Whether this command has raised the fence, or seen it at the source. */
-  #wasFenced = false;
+  #hasSeenSourceFenced = false;
   /** Whether the operator has been told to stop the source. */
   #hasRequestedSourceStop = false;
   /** How long a majority of the source may have been running since this command last verified that the source refuses writes. */
-  #sourceUptimeSinceFenceCheckMs = 0;
+  #timeWithFenceUnverifiedMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
   constructor(parts: FollowDependencies, standby: StandbyClient, stopped: readonly string[]) {
     this.#dependencies = parts;
-    this.#standby = standby;
+    this.#standbyClient = standby;
     this.#shutdownCheck = new SourceShutdownCheck(parts, stopped);
-    this.#interruptCondition = new ConditionVariable(parts.clock);
+    this.#interruptConditionVariable = new ConditionVariable(parts.clock);
   }
 
   /** Resolves to the plan for the operator to confirm. Rejects with RaftKvError if the standby must not take over. */
   async plan(): Promise<TakeoverPlan> {
-    const [parts, standby] = [this.#dependencies, this.#standby];
-    const state = await standby.requireState();
+    const [parts, standby] = [this.#dependencies, this.#standbyClient];
+    const state = await standby.fetchStandbyStateOrFail();
     if (state.isOpen) return planAfterCompletedTakeover(parts, state);
-    const { lines, hasSource } = await planTakeover(
+    const { lines, hasSource } = await checkAndDescribeTakeover(
       { dependencies: parts, standby, shutdownCheck: this.#shutdownCheck },
       state,
     );
@@ -101,30 +101,30 @@ export class Takeover implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#interruptCondition.end();
+    this.#interruptConditionVariable.close();
     this.#source?.[Symbol.dispose]();
   }
 
   async #run(tell: (line: string) => void, ask: ConfirmationPrompt, hasSource: boolean): Promise<string> {
     this.#printProgress = this.#shutdownCheck.printProgress = tell;
     if (!hasSource) await this.#pause(AGENT_REPORT_WAIT_MS);
-    const state = await this.#standby.requireState();
+    const state = await this.#standbyClient.fetchStandbyStateOrFail();
     if (state.isOpen) return (await planAfterCompletedTakeover(this.#dependencies, state)).run(tell);
     requireConsistentStandby(state);
     if (!hasSource && phaseOf(state).name !== "sealed")
-      throw followPreconditionError(
+      throw standbyPreconditionError(
         "the source has changed or lost its fence before it stopped: start it again",
       );
-    using writer = await StandbyWriter.acquireWithRetries(this.#dependencies, this.#standby);
+    using writer = await StandbyWriter.acquireWriteAccessWithRetries(this.#dependencies, this.#standbyClient);
     this.#hasRequestedSourceStop = !hasSource && writer.phase.name === "sealed";
     const tasks = [this.#fenceAndCopyWithRetries(writer), this.#waitUntilSourceStopped(writer, ask)];
     try {
       await Promise.race(tasks).finally(() => this[Symbol.dispose]());
       await Promise.allSettled(tasks);
       if (writer.phase.name !== "sealed")
-        throw followPreconditionError("the source has changed just before it stopped: start it again");
-      if (this.#sourceUptimeSinceFenceCheckMs > MAX_UPTIME_SINCE_FENCE_CHECK_MS)
-        throw followPreconditionError(
+        throw standbyPreconditionError("the source has changed just before it stopped: start it again");
+      if (this.#timeWithFenceUnverifiedMs > MAX_TIME_WITH_FENCE_UNVERIFIED_MS)
+        throw standbyPreconditionError(
           "the source was out of sight before it stopped, so somebody may have lifted its fence",
         );
       await writer.write(
@@ -133,27 +133,31 @@ export class Takeover implements Disposable {
         { kind: "opened", isSourceLost: false },
       );
     } catch (error) {
-      await this.#throwUnlessTakenOver(writer, raftKvErrorOrRethrow(error));
+      await this.#releaseAndThrowUnlessTakeoverDone(writer, raftKvErrorOrRethrow(error));
     }
     return `The standby has taken over at revision ${writer.state.revision}. Never start the source again.`;
   }
 
-  async #throwUnlessTakenOver(writer: StandbyWriter, { code, message }: RaftKvError): Promise<void> {
-    await writer.release();
+  async #releaseAndThrowUnlessTakeoverDone(
+    writer: StandbyWriter,
+    { code, message }: RaftKvError,
+  ): Promise<void> {
+    await writer.saveNotesAndReleaseWriteAccess();
     if (writer.failure?.code === "failedPrecondition") {
       const { clock } = this.#dependencies;
-      const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfRaftKvError);
+      const read = (): Promise<StandbyState | null> =>
+        this.#standbyClient.fetchStandbyStateOrFail().catch(nullIfRaftKvError);
       let now = await read();
       // A second takeover command, run with --stopped, may have replaced this one as the standby's writer. Give that
       // command time to finish, because it may still be waiting for the source's members to shut down.
       for (
-        const endMs = clock.nowMs() + MIN_REQUIRED_DOWNTIME_MS;
+        const endMs = clock.nowMs() + MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
       )
         now = await pause(clock, TAKEOVER_POLL_INTERVAL_MS).then(read);
       if (now?.isOpen === true) return;
       if (now !== null && now.agent !== writer.agentId)
-        throw followPreconditionError(
+        throw standbyPreconditionError(
           "the takeover was aborted, or another command has taken its place: do not stop the source. Unless --abort has succeeded, it may still be fenced",
         );
     }
@@ -171,12 +175,12 @@ export class Takeover implements Disposable {
         using source = (this.#source = await connectSource(
           sourceAccessOptions(parts, writer.state),
           clock,
-          this.#interruptCondition,
+          this.#interruptConditionVariable,
         ));
         await this.#requireSameHistory(source, writer);
         const running = new FollowSession({ dependencies: parts, source, writer }).run(
           async () => {},
-          (session) => this.#fenceAndCopy(session),
+          (session) => this.#fenceSourceAndKeepCopying(session),
         );
         await running.finally(() => (endMs = clock.nowMs() + retryTimeoutMs));
       } catch (error) {
@@ -187,65 +191,65 @@ export class Takeover implements Disposable {
   }
 
   async #requireSameHistory(source: ClusterLink, writer: StandbyWriter): Promise<void> {
-    await requireRecordedSource(this.#dependencies, source, writer.state);
+    await requireClusterIsRecordedSource(this.#dependencies, source, writer.state);
     if ((await latestRevision(source)) !== writer.state.revision) await this.#markCopyIncomplete(writer);
-    if (writer.phase.name === "sealed" && this.#wasFenced) return;
+    if (writer.phase.name === "sealed" && this.#hasSeenSourceFenced) return;
     const verdict = await compareHistories(source, writer);
     if (verdict === "continued") return writer.applyPhaseEvent({ kind: "continued" });
     await this.#markCopyIncomplete(writer);
-    throw followPreconditionError(
+    throw standbyPreconditionError(
       `the standby ${verdict === "compacted" ? "is behind" : "differs from"} the source: see "raftkv follow status"`,
     );
   }
 
-  async #fenceAndCopy(session: FollowSession): Promise<never> {
+  async #fenceSourceAndKeepCopying(session: FollowSession): Promise<never> {
     const { source, writer } = session;
-    const fence = fenceAlarmMemberId(this.#standby.clusterId);
-    for (let isFirst = !this.#wasFenced; ; isFirst = false) {
-      const atMs = writer.standbyTimeMs;
+    const fence = fenceAlarmMemberId(this.#standbyClient.clusterId);
+    for (let isFirst = !this.#hasSeenSourceFenced; ; isFirst = false) {
+      const atMs = writer.standbyWallClockMs;
       if (!(await isFenceAlarmRaised(source, fence))) {
         await this.#markCopyIncomplete(writer);
-        await this.#raiseFence(session, fence);
+        await this.#fenceSource(session, fence);
         continue;
       }
-      this.#wasFenced = true;
+      this.#hasSeenSourceFenced = true;
       if (!(await refusesWrites(source))) {
         await this.#markCopyIncomplete(writer);
-        throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
+        throw standbyPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
       }
-      if (await hasSourceChanged(session)) await this.#markCopyIncomplete(writer);
+      if (await sourceHasUncopiedChanges(session)) await this.#markCopyIncomplete(writer);
       // Always copy in the first iteration, even if an earlier takeover command completed the copy. The fence may have
       // been lifted temporarily between the two commands.
       if (isFirst || writer.phase.name !== "sealed") await this.#copyRemainingData(session, fence);
       else writer.applyPhaseEvent({ kind: "copied", atMs });
-      this.#sourceUptimeSinceFenceCheckMs = 0;
+      this.#timeWithFenceUnverifiedMs = 0;
       if (writer.phase.name === "sealed") this.#askOperatorToStopSource(writer);
       await session.pause(TAKEOVER_POLL_INTERVAL_MS);
     }
   }
 
   /** Fences the source. All slow work is done first, because clients cannot write once the source is fenced. */
-  async #raiseFence(session: FollowSession, fence: bigint): Promise<void> {
+  async #fenceSource(session: FollowSession, fence: bigint): Promise<void> {
     const { dependencies, source, writer } = session;
     await returnToFollowing(session);
-    if (this.#wasFenced)
-      throw followPreconditionError(
+    if (this.#hasSeenSourceFenced)
+      throw standbyPreconditionError(
         "somebody has lifted the fence, so the takeover has ended: do not stop the source",
       );
-    if (writer.notes.comparison.lastMatchAtMs === 0) await compareAllKeys(session);
+    if (writer.notes.comparison.lastFoundEqualAtMs === 0) await compareAllKeys(session);
     requireConsistentStandby(writer.state);
-    invalidateAuthVersion(session);
+    forceRecheckOfUsers(session);
     await session.copyUsers("final");
     const members = await probeSourceMembers(dependencies, source, []);
     const revision = await session.refreshSourceRevision();
-    if (!(await session.waitForRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
+    if (!(await session.waitUntilStandbyHasRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
       throw standbyBehindError(writer.state.revision, revision);
     // Copy any last change of users now. A fenced etcd before 3.6 skips permission checks, so changes that are found
     // after fencing cannot be trusted.
     if (await hasUncopiedUserChanges(session)) await session.copyUsers("final");
     await writer.saveNotes({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);
-    this.#wasFenced = true;
+    this.#hasSeenSourceFenced = true;
     this.#printProgress("The source is fenced.");
   }
 
@@ -253,7 +257,7 @@ export class Takeover implements Disposable {
     const { dependencies, source, writer } = session;
     writer.applyPhaseEvent({ kind: "fencing" });
     const revision = await session.refreshSourceRevision();
-    await session.waitForRevision(revision);
+    await session.waitUntilStandbyHasRevision(revision);
     const leases = await fetchSourceLeases(source, new Map());
     const hasLeases =
       (await reconcileLeases(source, writer, leases)) || (await reconcileLeases(source, writer, leases));
@@ -265,11 +269,13 @@ export class Takeover implements Disposable {
     const isEqual =
       hasLeases &&
       (await countKeysAtRevision(source, revision)) ===
-        (await countKeysAtRevision(this.#standby, revision)) &&
-      (await new KeyspaceComparison(source, this.#standby).isEqual(revision, "first"));
-    const isUnchanged = (await isFenceAlarmRaised(source, fence)) && !(await hasSourceChanged(session));
-    if (!isUnchanged || session.receivedRevision > revision) return this.#markCopyIncomplete(writer);
-    if (isEqual) await writer.saveNotes({}, { kind: "copied", atMs: writer.standbyTimeMs });
+        (await countKeysAtRevision(this.#standbyClient, revision)) &&
+      (await new KeyspaceComparison(source, this.#standbyClient).compareForEquality(revision, "first"));
+    const isUnchanged =
+      (await isFenceAlarmRaised(source, fence)) && !(await sourceHasUncopiedChanges(session));
+    if (!isUnchanged || session.lastReceivedSourceRevision > revision)
+      return this.#markCopyIncomplete(writer);
+    if (isEqual) await writer.saveNotes({}, { kind: "copied", atMs: writer.standbyWallClockMs });
     else await writer.saveNotes({ comparison: { mismatchRevision: revision } }, { kind: "changed" });
     requireConsistentStandby(writer.state);
   }
@@ -301,12 +307,12 @@ export class Takeover implements Disposable {
       const doubts = await this.#shutdownCheck.notStoppedReasons(members);
       const mayServe = doubts.filter((doubt) => doubt === "runs" || doubt === "unseen");
       if (2 * mayServe.length > members.length)
-        this.#sourceUptimeSinceFenceCheckMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
+        this.#timeWithFenceUnverifiedMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
       let texts = doubts.flatMap((doubt, at) =>
         doubt === null ? [] : `${members[at]?.name} ${NOT_STOPPED_TEXTS[doubt]}`,
       );
       if (texts.length === 0)
-        texts = (await respondingAddresses(this.#dependencies, this.#standby, source.addresses)).map(
+        texts = (await respondingAddresses(this.#dependencies, this.#standbyClient, source.addresses)).map(
           (address) => `${address} still answers`,
         );
       if (texts.length === 0 && members === writer.notes.source.members) return;
@@ -319,7 +325,7 @@ export class Takeover implements Disposable {
   }
 
   async #askToConfirmSourceStopped({ notes }: StandbyWriter, ask: ConfirmationPrompt): Promise<void> {
-    const wait = `The standby opens when the source has been down for ${MIN_REQUIRED_DOWNTIME_MS / 1000} s.`;
+    const wait = `The standby opens when the source has been down for ${MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS / 1000} s.`;
     const names = notes.source.members.map(({ name }) => name).join();
     if (ask === undefined)
       this.#printProgress(
@@ -330,8 +336,8 @@ export class Takeover implements Disposable {
   }
 
   async #pause(ms: number = TAKEOVER_POLL_INTERVAL_MS): Promise<void> {
-    await this.#interruptCondition.pause(ms);
-    if (this.#interruptCondition.hasEnded())
+    await this.#interruptConditionVariable.pause(ms);
+    if (this.#interruptConditionVariable.isClosed())
       throw new RaftKvError("unavailable", "the takeover was interrupted");
   }
 }

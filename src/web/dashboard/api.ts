@@ -58,7 +58,7 @@ export async function call<Answer>(
  * Makes a call that writes. If the call fails with an unknown outcome, the error message warns that the write may still
  * take effect.
  */
-export async function callWrite<Answer>(path: string, request: object): Promise<Answer> {
+export async function sendWriteRequest<Answer>(path: string, request: object): Promise<Answer> {
   try {
     return await call<Answer>(path, request);
   } catch (error) {

@@ -1,26 +1,26 @@
-import { clusterNotes, type Problem } from "../../health/problems.ts";
+import { informationalClusterNotices, type Problem } from "../../health/problems.ts";
 import type { ViewerRights } from "./api.ts";
 import { Charts } from "./charts/charts.tsx";
-import { periodToUrlQuery, type Period } from "./charts/period.ts";
+import { periodToUrlQuery, type ChartPeriod } from "./charts/period.ts";
 import { EventsCard } from "./events/event-list.tsx";
 import { cleanStopTimeMs, useJournal } from "./events/journal.ts";
-import { formatMinute, formatEventTime } from "./format.ts";
+import { formatHourAndMinute, formatEventTime } from "./format.ts";
 import { clusterHealthBadge } from "./health.ts";
 import { ProblemList } from "./problem-list.tsx";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import { mergeArchiveStatuses, archiveSummaryLine } from "../../health/archives.ts";
-import { memberName, labelerByName } from "../../health/naming.ts";
+import { memberName, createLabelerShowingNames } from "../../health/naming.ts";
 import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 
 interface ClusterViewProps extends ClusterProps {
   /** Whether the last status poll has failed, so that the view shows old data. */
-  readonly isStale: boolean;
+  readonly isStatusStale: boolean;
   readonly problems: readonly Problem[];
   readonly rights: ViewerRights;
-  readonly period: Period;
+  readonly chartPeriod: ChartPeriod;
 }
 
-export function ClusterView({ isStale, problems, rights, period, ...cluster }: ClusterViewProps) {
+export function ClusterView({ isStatusStale, problems, rights, chartPeriod, ...cluster }: ClusterViewProps) {
   const { members, clusterId, version, memberId } = cluster.status;
   const journal = useJournal(cluster.status, rights);
   const events = journal.value?.events ?? [];
@@ -36,9 +36,11 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
       text: `${memberName(members, serverId)} was stopped cleanly at ${formatEventTime(stoppedMs)}. Start it.`,
     };
   };
-  const notes = isStale ? [] : clusterNotes(members, NO_CONNECTION_FLAGS, labelerByName(members));
-  const archives = isStale ? [] : mergeArchiveStatuses(members);
-  const [tone, label, detail] = isStale
+  const notes = isStatusStale
+    ? []
+    : informationalClusterNotices(members, NO_CONNECTION_FLAGS, createLabelerShowingNames(members));
+  const archives = isStatusStale ? [] : mergeArchiveStatuses(members);
+  const [tone, label, detail] = isStatusStale
     ? ["muted", "Unknown", "This is the last known state."]
     : clusterHealthBadge(members, problems);
   return (
@@ -78,12 +80,12 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
       )}
       <div class="stack past">
         <EventsCard {...journal} />
-        <Charts fallbackMemberNames={members} period={period} events={events}>
-          {period.selectedMinuteMs === null ? (
+        <Charts fallbackMemberNames={members} chartPeriod={chartPeriod} events={events}>
+          {chartPeriod.selectedMinuteStartMs === null ? (
             <span class="grow muted small">Select a time in a chart to see who caused the load.</span>
           ) : (
-            <a href={`#load${periodToUrlQuery(period)}`}>
-              The load at {formatMinute(period.selectedMinuteMs)}
+            <a href={`#load${periodToUrlQuery(chartPeriod)}`}>
+              The load at {formatHourAndMinute(chartPeriod.selectedMinuteStartMs)}
             </a>
           )}
         </Charts>

@@ -30,7 +30,8 @@ export function formatDuration(ms: number): string {
 export const formatTimeOfDay = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" })
   .format;
 
-export const formatMinute = new Intl.DateTimeFormat("en", { timeStyle: "short", hourCycle: "h23" }).format;
+export const formatHourAndMinute = new Intl.DateTimeFormat("en", { timeStyle: "short", hourCycle: "h23" })
+  .format;
 
 const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
 

@@ -13,7 +13,7 @@ import { KeysView } from "./keys/keys-view.tsx";
 import { LoadView } from "./load/load-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { ProblemList } from "./problem-list.tsx";
-import { labelerByName } from "../../health/naming.ts";
+import { createLabelerShowingNames } from "../../health/naming.ts";
 import { NO_CONNECTION_FLAGS } from "../../health/command-text.ts";
 
 const VIEWS = ["Keys", "Load"] as const;
@@ -50,7 +50,13 @@ function Dashboard() {
 
   const problems =
     status?.clusterId && error === null
-      ? clusterProblems(status.members, null, undefined, NO_CONNECTION_FLAGS, labelerByName(status.members))
+      ? clusterProblems(
+          status.members,
+          null,
+          undefined,
+          NO_CONNECTION_FLAGS,
+          createLabelerShowingNames(status.members),
+        )
       : [];
   const leaderless = problems.find(({ kind }) => kind === "noMajority" || kind === "noLeader");
 
@@ -62,9 +68,11 @@ function Dashboard() {
     // data.
     const key = `${status.clusterId} ${rights.user}`;
     if (view === "Keys") return <KeysView key={key} rights={rights} />;
-    const shared = { status, rights, period: periodFromUrlHash(location.hash) };
+    const shared = { status, rights, chartPeriod: periodFromUrlHash(location.hash) };
     if (view === "Load") return <LoadView key={key} {...shared} />;
-    return <ClusterView key={key} problems={problems} isStale={error !== null} {...shared} {...control} />;
+    return (
+      <ClusterView key={key} problems={problems} isStatusStale={error !== null} {...shared} {...control} />
+    );
   };
 
   return (

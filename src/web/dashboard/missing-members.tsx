@@ -1,6 +1,6 @@
 import { memberName } from "../../health/naming.ts";
 
-interface ReportingMember {
+interface QueriedMember {
   readonly id: number;
   readonly name: string;
   /** The reason why the member gave no reply, or "" if it replied. */
@@ -14,7 +14,7 @@ export function MissingMemberDataWarnings({
   members,
 }: {
   readonly what: string;
-  readonly members: readonly ReportingMember[];
+  readonly members: readonly QueriedMember[];
 }) {
   const lines = members.flatMap(({ id, error, warnings = [] }) => {
     const server = memberName(members, id);

@@ -7,10 +7,10 @@ import { MessageLegend, MessageList } from "./messages.tsx";
 import { PlayerControls } from "./player-controls.tsx";
 import type { Playback } from "./use-playback.ts";
 
-interface BoardProps {
+interface PlaygroundLayoutProps {
   readonly playback: Playback;
   /** The playback position as text, such as "1.250 s" or "3 of 12". */
-  readonly positionLabel: string;
+  readonly playbackPositionLabel: string;
   readonly actions?: DiagramActions;
   /** The card above the logs. */
   readonly panel?: ComponentChildren;
@@ -19,7 +19,13 @@ interface BoardProps {
 }
 
 /** Lays out the parts that all playground views share: the cluster diagram, the logs and the messages. */
-export function Board({ playback, positionLabel, actions, panel, children }: BoardProps) {
+export function PlaygroundLayout({
+  playback,
+  playbackPositionLabel,
+  actions,
+  panel,
+  children,
+}: PlaygroundLayoutProps) {
   const { frame, player } = playback;
   const { servers } = frame;
   // The log table is memoised, because few animation frames change a server's state.
@@ -36,7 +42,7 @@ export function Board({ playback, positionLabel, actions, panel, children }: Boa
           </p>
           <Diagram frame={frame} serverSlotCount={player.recording.servers.length} actions={actions} />
           <MessageLegend />
-          <PlayerControls playback={playback} position={positionLabel} />
+          <PlayerControls playback={playback} position={playbackPositionLabel} />
         </section>
         <MessageList messages={frame.messages} />
       </div>

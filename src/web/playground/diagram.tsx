@@ -7,7 +7,7 @@ import {
 } from "../../sim/playback/recording.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { MessageSymbol } from "./messages.tsx";
-import { ROLE_NAMES, termClass } from "./names.ts";
+import { ROLE_NAMES, cssClassForTerm } from "./names.ts";
 
 /** The space around the circle, for the servers and their labels. */
 const MARGIN = 75;
@@ -153,7 +153,7 @@ function Server({
   };
   return (
     <g
-      class={`server ${role} ${termClass(term)}`}
+      class={`server ${role} ${cssClassForTerm(term)}`}
       transform={`translate(${x} ${y})`}
       role={actions ? "button" : "img"}
       aria-label={`S${id}, ${ROLE_NAMES[role]}, term ${term}${detail === null ? "" : `, ${detail}`}`}

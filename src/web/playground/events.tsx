@@ -1,12 +1,12 @@
 import { useMemo } from "preact/hooks";
 import type { Player } from "../../sim/playback/player.ts";
-import { countAtOrBefore, type RecordedEvent, type Timed } from "../../sim/playback/recording.ts";
+import { countAtOrBefore, type RecordedEvent, type Timestamped } from "../../sim/playback/recording.ts";
 import { playbackTimeText } from "./names.ts";
 
 const MAX_LISTED_EVENTS = 60;
 
 interface EventsProps {
-  readonly events: readonly Timed<RecordedEvent>[];
+  readonly events: readonly Timestamped<RecordedEvent>[];
   readonly player: Player;
 }
 
@@ -33,10 +33,10 @@ export function Events({ events, player }: EventsProps) {
             ))}
         </ul>
         <p class="visually-hidden" aria-live="polite">
-          {!player.isPlaying && newest?.value.text}
+          {!player.isPlayingContinuously && newest?.value.text}
         </p>
       </section>
     ),
-    [events, newest, player.isPlaying],
+    [events, newest, player.isPlayingContinuously],
   );
 }

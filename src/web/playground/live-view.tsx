@@ -1,5 +1,5 @@
 import { useState } from "preact/hooks";
-import { LiveCluster } from "../../sim/playback/live-cluster.ts";
+import { InteractiveCluster } from "../../sim/playback/live-cluster.ts";
 import { Player } from "../../sim/playback/player.ts";
 import {
   isLinkCut,
@@ -8,7 +8,7 @@ import {
   type RecordedServerState,
 } from "../../sim/playback/recording.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { Board } from "./board.tsx";
+import { PlaygroundLayout } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { ROLE_NAMES, playbackTimeText } from "./names.ts";
 import { REDUCED_MOTION_QUERY, usePlayback } from "./use-playback.ts";
@@ -17,21 +17,21 @@ import { REDUCED_MOTION_QUERY, usePlayback } from "./use-playback.ts";
 const FIRST_SEED = 26;
 
 interface ControlProps {
-  readonly liveCluster: LiveCluster;
+  readonly interactiveCluster: InteractiveCluster;
   readonly frame: PlaybackFrame;
   /** Runs an action on the cluster. If the user has rewound, playback first jumps to the end. */
   readonly runAction: (action: () => void) => void;
 }
 
-function startLiveCluster(seed: number) {
-  const live = new LiveCluster(seed);
+function startInteractiveCluster(seed: number) {
+  const live = new InteractiveCluster(seed);
   const player = new Player(live.recording, live);
   if (!REDUCED_MOTION_QUERY.matches) player.play();
   return { seed, live, player };
 }
 
 export function LiveView() {
-  const [{ seed, live, player }, setRun] = useState(() => startLiveCluster(FIRST_SEED));
+  const [{ seed, live, player }, setRun] = useState(() => startInteractiveCluster(FIRST_SEED));
   const [selected, onSelect] = useState(0);
   const playback = usePlayback(player);
   const { frame, updateAndRedraw } = playback;
@@ -40,8 +40,9 @@ export function LiveView() {
       player.jumpToEnd();
       action();
     });
-  const onLink = (a: MemberId, b: MemberId, works: boolean): void => act(() => live.setLinkUp(a, b, works));
-  const controls = { liveCluster: live, frame: frame, runAction: act };
+  const onLink = (a: MemberId, b: MemberId, works: boolean): void =>
+    act(() => live.setLinkConnected(a, b, works));
+  const controls = { interactiveCluster: live, frame, runAction: act };
   const leader = leaderInFrame(frame);
   const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % frame.servers.length);
   const server = frame.servers[selected];
@@ -49,54 +50,60 @@ export function LiveView() {
     <section class="card stack" aria-label="Controls">
       <WriteForm key={seed} {...controls} />
       <div class="row">
-        <ActionButton runAction={act} run={leader !== null && (() => live.setRunning(leader.id, false))}>
+        <ActionButton
+          runAction={act}
+          actionIfEnabled={leader !== null && (() => live.setRunning(leader.id, false))}
+        >
           Stop the leader
         </ActionButton>
-        <ActionButton runAction={act} run={() => live.partition(minority)}>
+        <ActionButton runAction={act} actionIfEnabled={() => live.partition(minority)}>
           Split the network
         </ActionButton>
-        <ActionButton runAction={act} run={() => live.healAll()}>
+        <ActionButton runAction={act} actionIfEnabled={() => live.healAll()}>
           Repair all
         </ActionButton>
-        <button onClick={() => setRun(startLiveCluster(seed + 1))}>Reset</button>
+        <button onClick={() => setRun(startInteractiveCluster(seed + 1))}>Reset</button>
       </div>
       {server && <ServerControls {...controls} server={server} />}
     </section>
   );
   return (
-    <Board
+    <PlaygroundLayout
       playback={playback}
-      positionLabel={playbackTimeText(frame.atMs)}
+      playbackPositionLabel={playbackTimeText(frame.atMs)}
       actions={{ selectedServerId: selected, onSelect, onLinkToggle: onLink }}
       panel={panel}
     >
       <Events events={live.recording.events} player={player} />
-    </Board>
+    </PlaygroundLayout>
   );
 }
 
 interface ActionButtonProps extends Pick<ControlProps, "runAction"> {
   /** The button's action; false if it is not possible now. */
-  readonly run: (() => void) | false;
+  readonly actionIfEnabled: (() => void) | false;
   readonly children: string;
 }
 
 /** A button that changes the cluster. It uses `aria-disabled`, because `disabled` would drop the keyboard focus. */
-function ActionButton({ runAction, run, children }: ActionButtonProps) {
+function ActionButton({ runAction, actionIfEnabled, children }: ActionButtonProps) {
   return (
-    <button aria-disabled={run === false} onClick={() => run !== false && runAction(run)}>
+    <button
+      aria-disabled={actionIfEnabled === false}
+      onClick={() => actionIfEnabled !== false && runAction(actionIfEnabled)}
+    >
       {children}
     </button>
   );
 }
 
-function WriteForm({ liveCluster, frame, runAction }: ControlProps) {
+function WriteForm({ interactiveCluster, frame, runAction }: ControlProps) {
   const [key, setKey] = useState("x");
   const [value, setValue] = useState("1");
   const [to, setTo] = useState("leader");
   const [refusal, setRefusal] = useState<string | null>(null);
   const write = (): void => {
-    const why = liveCluster.write(to === "leader" ? null : Number(to), key, value);
+    const why = interactiveCluster.write(to === "leader" ? null : Number(to), key, value);
     setRefusal(why);
     // Increment a numeric value after each write, so that the user can tell the log entries apart.
     if (why === null && /^\d+$/.test(value)) setValue(`${Number(value) + 1}`);
@@ -142,7 +149,7 @@ function WriteForm({ liveCluster, frame, runAction }: ControlProps) {
 }
 
 function ServerControls({
-  liveCluster,
+  interactiveCluster,
   frame,
   runAction,
   server,
@@ -154,7 +161,7 @@ function ServerControls({
     Term: term,
     Vote: votedFor === null ? "none" : `S${votedFor}`,
     Commit: commitIndex,
-    Data: liveCluster.keyValuesAt(commitIndex).join(" ") || "none",
+    Data: interactiveCluster.keyValuesAt(commitIndex).join(" ") || "none",
   };
   return (
     <div class="stack selected" role="group" aria-labelledby="selected">
@@ -172,18 +179,21 @@ function ServerControls({
       </dl>
       <div class="row spread">
         <div class="row">
-          <ActionButton runAction={runAction} run={() => liveCluster.setRunning(id, isDown)}>
+          <ActionButton
+            runAction={runAction}
+            actionIfEnabled={() => interactiveCluster.setRunning(id, isDown)}
+          >
             {isDown ? "Start" : "Stop"}
           </ActionButton>
           <ActionButton
             runAction={runAction}
-            run={timer !== null && (() => liveCluster.fireElectionTimeout(id))}
+            actionIfEnabled={timer !== null && (() => interactiveCluster.fireElectionTimeout(id))}
           >
             Time out
           </ActionButton>
           <ActionButton
             runAction={runAction}
-            run={commitIndex > baseIndex && (() => liveCluster.takeSnapshot(id))}
+            actionIfEnabled={commitIndex > baseIndex && (() => interactiveCluster.takeSnapshot(id))}
           >
             Snapshot
           </ActionButton>
@@ -199,7 +209,7 @@ function ServerControls({
                   aria-label={`Link to S${peer.id}`}
                   checked={!isLinkCut(frame, id, peer.id)}
                   onChange={({ currentTarget }) =>
-                    runAction(() => liveCluster.setLinkUp(id, peer.id, currentTarget.checked))
+                    runAction(() => interactiveCluster.setLinkConnected(id, peer.id, currentTarget.checked))
                   }
                 />
                 S{peer.id}

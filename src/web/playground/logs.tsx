@@ -6,7 +6,7 @@ import {
   type RecordedServerState,
 } from "../../sim/playback/recording.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { termClass } from "./names.ts";
+import { cssClassForTerm } from "./names.ts";
 
 const MIN_COLUMNS = 8;
 const MAX_COLUMNS = 40;
@@ -94,7 +94,7 @@ function renderLogCell(server: RecordedServerState, index: LogIndex, entry: Reco
   const state = index <= server.commitIndex ? "committed" : durability;
   const label = `${entry.text || "entry"}, term ${entry.term}, ${state}`;
   return (
-    <div class={`entry ${state} ${termClass(entry.term)}`} role="img" aria-label={label} title={label}>
+    <div class={`entry ${state} ${cssClassForTerm(entry.term)}`} role="img" aria-label={label} title={label}>
       <small>{entry.term}</small> {entry.text}
     </div>
   );

@@ -12,7 +12,7 @@ export const ROLE_NAMES: Readonly<Record<RecordedServerState["role"], string>> =
 };
 
 /** Returns the CSS class that gives servers and entries the colour of their term. */
-export function termClass(term: Term): string {
+export function cssClassForTerm(term: Term): string {
   return `term-${term === 0 ? 0 : 1 + ((term - 1) % TERM_COLOUR_COUNT)}`;
 }
 

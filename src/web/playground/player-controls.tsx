@@ -8,8 +8,8 @@ const SLIDER_STEPS = 500;
  * CSS selectors for elements that handle the arrow keys or the space bar themselves. The playback shortcut for such a
  * key is ignored while the element has the focus.
  */
-const HANDLES_ARROW_KEYS_SELECTOR = "input, select, .scroll";
-const HANDLES_SPACE_KEY_SELECTOR = `${HANDLES_ARROW_KEYS_SELECTOR}, button, [role=button]`;
+const ELEMENTS_THAT_USE_ARROW_KEYS = "input, select, .scroll";
+const ELEMENTS_THAT_USE_SPACE_KEY = `${ELEMENTS_THAT_USE_ARROW_KEYS}, button, [role=button]`;
 
 export function PlayerControls({
   playback,
@@ -21,7 +21,7 @@ export function PlayerControls({
   const { player, updateAndRedraw } = playback;
   const { start, end } = player.recording;
   const toggle = (): void =>
-    updateAndRedraw(() => (player.isPlaying ? player.seek(player.playheadMs) : player.play()));
+    updateAndRedraw(() => (player.isPlayingContinuously ? player.seek(player.playheadMs) : player.play()));
   const step = (): void => updateAndRedraw(() => player.step());
   const back = (): void => updateAndRedraw(() => player.stepBack());
   useLayoutEffect(() => {
@@ -31,7 +31,7 @@ export function PlayerControls({
       if (action === undefined || altKey || ctrlKey || metaKey || shiftKey) return;
       if (
         target instanceof Element &&
-        target.matches(key === " " ? HANDLES_SPACE_KEY_SELECTOR : HANDLES_ARROW_KEYS_SELECTOR)
+        target.matches(key === " " ? ELEMENTS_THAT_USE_SPACE_KEY : ELEMENTS_THAT_USE_ARROW_KEYS)
       )
         return;
       event.preventDefault();
@@ -43,7 +43,7 @@ export function PlayerControls({
   return (
     <div class="row player" role="group" aria-label="Player">
       <button class="primary" title="Space" aria-keyshortcuts="Space" onClick={toggle}>
-        {player.isPlaying ? "Pause" : "Play"}
+        {player.isPlayingContinuously ? "Pause" : "Play"}
       </button>
       <button
         title="Left arrow"

@@ -2,7 +2,7 @@ import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
 import { Player } from "../../sim/playback/player.ts";
 import { recordScenario } from "../../sim/playback/record-scenario.ts";
 import type { Scenario } from "../../sim/scenario/scenario.ts";
-import { Board } from "./board.tsx";
+import { PlaygroundLayout } from "./board.tsx";
 import { usePlayback } from "./use-playback.ts";
 
 /** Runs a scenario, and shows its script beside the cluster. */
@@ -53,13 +53,15 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
         ))}
       </ol>
       <p class="visually-hidden" aria-live="polite">
-        {!player.isPlaying && done && `${done.comment} ${[done.commands, ...done.output].join(". ")}`}
+        {!player.isPlayingContinuously &&
+          done &&
+          `${done.comment} ${[done.commands, ...done.output].join(". ")}`}
       </p>
     </section>
   );
   return (
-    <Board playback={playback} positionLabel={`${current + 1} of ${script.length}`}>
+    <PlaygroundLayout playback={playback} playbackPositionLabel={`${current + 1} of ${script.length}`}>
       {card}
-    </Board>
+    </PlaygroundLayout>
   );
 }

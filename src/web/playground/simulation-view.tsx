@@ -5,9 +5,9 @@ import {
   type Recording,
   type SimulationRecording,
 } from "../../sim/playback/recording.ts";
-import { Board } from "./board.tsx";
+import { PlaygroundLayout } from "./board.tsx";
 import { Events } from "./events.tsx";
-import { termClass, playbackTimeText } from "./names.ts";
+import { cssClassForTerm, playbackTimeText } from "./names.ts";
 import { usePlayback } from "./use-playback.ts";
 
 /** Loads and shows the run of `raftkv simulate --seed N --open`. */
@@ -100,9 +100,13 @@ function RecordedRunView({ seed, violation, recording }: SimulationRecording) {
     </section>
   );
   return (
-    <Board playback={playback} positionLabel={playbackTimeText(player.playheadMs)} panel={panel}>
+    <PlaygroundLayout
+      playback={playback}
+      playbackPositionLabel={playbackTimeText(player.playheadMs)}
+      panel={panel}
+    >
       <Events events={events} player={player} />
-    </Board>
+    </PlaygroundLayout>
   );
 }
 
@@ -118,7 +122,13 @@ function RoleTimeline({ servers, end }: Recording) {
       const width = (changes[i + 1]?.at ?? end) - at;
       return (
         role !== "down" && (
-          <rect class={termClass(term)} x={at} y={id + (1 - height) / 2} width={width} height={height} />
+          <rect
+            class={cssClassForTerm(term)}
+            x={at}
+            y={id + (1 - height) / 2}
+            width={width}
+            height={height}
+          />
         )
       );
     });

@@ -29,7 +29,9 @@ export function usePlayback(player: Player): Playback {
     if (!player.isAnimating) return undefined;
     let lastMs = Infinity;
     let frame = requestAnimationFrame(function onFrame(nowMs) {
-      update(() => player.advance(Math.max(0, Math.min((nowMs - lastMs) / 1000, MAX_FRAME_SECONDS))));
+      update(() =>
+        player.advanceByRealSeconds(Math.max(0, Math.min((nowMs - lastMs) / 1000, MAX_FRAME_SECONDS))),
+      );
       lastMs = nowMs;
       frame = requestAnimationFrame(onFrame);
     });

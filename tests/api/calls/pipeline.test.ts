@@ -4,19 +4,19 @@ import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { PLAIN_AUTHENTICATOR, cachedIdentityOf } from "../../../src/auth/identity.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
-import { withEarlierDeadline } from "../../../src/api/native/native-write.ts";
+import { withDeadlineLeavingTimeToReply } from "../../../src/api/native/native-write.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { cachingRequestDecoder } from "../../../src/api/calls/request.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
-import { plainPutOperation } from "../../../src/net/requests/request-format.ts";
+import { putOperationWithDefaults } from "../../../src/net/requests/request-format.ts";
 import { declareRpc, declareService } from "../../../src/net/declaration.ts";
 import { Dialer } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { serveUnary } from "../../../src/api/calls/pipeline.ts";
 
-const authorize: StoreAccess["authorizeThenRun"] = async (_, keys, handle) => {
+const authorize: StoreAccess["catchUpAuthorizeAndRun"] = async (_, keys, handle) => {
   if (Bun.inspect(keys).includes("denied")) throw etcdError("permission denied");
   return handle();
 };
@@ -25,7 +25,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
   const steps: string[] = [];
   const format = {
     decode: (bytes: Buffer) => (steps.push("decode"), bytes.toString()),
-    keys: (key: string) => ({ operation: plainPutOperation(key, "") }),
+    keys: (key: string) => ({ operation: putOperationWithDefaults(key, "") }),
   };
   const { Lock } = declareService("v3lockpb.Lock", {
     Lock: declareRpc("keys", format, null, []),
@@ -33,7 +33,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
   });
   const server = new RpcServer();
   const method = serveUnary(
-    { queue: server.queue, access: { authorizeThenRun: authorize } },
+    { queue: server.queue, access: { catchUpAuthorizeAndRun: authorize } },
     Lock,
     async (key, call, bytes) => {
       steps.push(`handle ${cachingRequestDecoder(Lock)(call, bytes)}`);
@@ -64,7 +64,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
 
 test("a call of the original API notes its times and its user where the log reads them", () => {
   const call = { ...anonymousCall(), header: (name: string) => (name === "token" ? "t" : null) };
-  const copy = withEarlierDeadline(call, 1000);
+  const copy = withDeadlineLeavingTimeToReply(call, 1000);
   copy.record.raftWaitBeganAtMs = 5;
   PLAIN_AUTHENTICATOR.identify(copy, () => "alice");
   expect([call.record.raftWaitBeganAtMs, cachedIdentityOf(call)]).toEqual([
@@ -78,7 +78,7 @@ test("each multiplexed call is admitted anew, so an open stream keeps no right t
   const check = () => {
     if (!isAllowed) throw etcdError("permission denied");
   };
-  const server = new RpcServer({ guard: { check } });
+  const server = new RpcServer({ guard: { authorizeUnlessDeferred: check } });
   const callers = new Set();
   const ReadIndex = async (_: unknown, call: unknown) => (callers.add(call), { index: 7 });
   server.addService("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);

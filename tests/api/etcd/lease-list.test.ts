@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import type { EtcdContext } from "../../../src/api/etcd/context.ts";
 import { leaseService } from "../../../src/api/etcd/lease/lease-service.ts";
 import { GrpcError } from "../../../src/net/grpc/status.ts";
-import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
 import { RPC } from "../../../src/net/methods.ts";
-import { ServedCall } from "../../../src/sim/world/rpc/served-call.ts";
+import { SimServerCall } from "../../../src/sim/world/rpc/served-call.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const refuse = (state: string) => () => Promise.reject(new GrpcError(7, state));
@@ -14,9 +14,9 @@ async function checkedBy(isApplying: boolean, isEnabled: boolean): Promise<strin
   const clock = new VirtualClock();
   const context = {
     clock,
-    queue: new TurnQueue(clock),
+    queue: new FairScheduler(clock),
     machine: { isApplying },
-    rights: { isAuthEnabled: isEnabled },
+    authorizer: { isAuthEnabled: isEnabled },
     access: {
       registerLeaderHandler: () => {},
       waitForRestartCatchUp: async () => {},
@@ -32,7 +32,7 @@ async function checkedBy(isApplying: boolean, isEnabled: boolean): Promise<strin
     timeoutMs: null,
   };
   const { promise, resolve } = Promise.withResolvers<Buffer | GrpcError>();
-  new ServedCall(clock, {}, request, resolve).serve({
+  new SimServerCall(clock, {}, request, resolve).serve({
     methods,
     http: () => new Response(),
     maxMessageBytes: 0,

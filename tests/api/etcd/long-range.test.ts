@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { YIELD_CHUNK, type ServerCall } from "../../../src/net/grpc/server/server-call.ts";
-import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { CHUNK_NOT_READY_YET, type ServerCall } from "../../../src/net/grpc/server/server-call.ts";
+import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import { WorkBudget } from "../../../src/engine/kv/steps.ts";
 import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
@@ -72,7 +72,7 @@ longTest.each([
     memory: { async waitForResponseMemory() {} },
   } as unknown as ServerCall;
   const response = await runStepsWithMemoryBudget(
-    new TurnQueue(),
+    new FairScheduler(),
     call,
     buildResponseInSteps(HEADER, result, new WorkBudget(2048)),
   );
@@ -114,7 +114,7 @@ test.each([
   const response = inSteps(buildResponseInSteps(HEADER, result, store.newWorkBudget()));
   const pieces: Buffer[] = [];
   for (const piece of "chunks" in response ? response.chunks : [response]) {
-    if (piece === YIELD_CHUNK) stepMs = 0;
+    if (piece === CHUNK_NOT_READY_YET) stepMs = 0;
     else pieces.push(Buffer.from(piece));
   }
   expect(nowMs).toBeGreaterThanOrEqual(2 * count);
@@ -135,7 +135,7 @@ test("I4: a range ends when its client gives up", async () => {
     memory: { async waitForResponseMemory() {} },
   };
   const steps = readRange(store, EVERY_KEY, store.revision, paceOf(store));
-  const reading = runStepsWithMemoryBudget(new TurnQueue(), call as unknown as ServerCall, steps);
+  const reading = runStepsWithMemoryBudget(new FairScheduler(), call as unknown as ServerCall, steps);
   await expect(reading).rejects.toThrow("context canceled");
   expect(steps.next().done).toBe(true);
 });

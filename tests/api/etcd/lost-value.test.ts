@@ -2,9 +2,9 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { connect } from "node:net";
 import { text } from "node:stream/consumers";
-import { ResponseHeaders } from "../../../src/api/etcd/header.ts";
+import { ResponseHeaderEncoder } from "../../../src/api/etcd/header.ts";
 import { kvService } from "../../../src/api/etcd/kv/kv-service.ts";
-import { watchMethod } from "../../../src/api/etcd/watch/watch-service.ts";
+import { createWatchMethod } from "../../../src/api/etcd/watch/watch-service.ts";
 import type { EtcdContext } from "../../../src/api/etcd/context.ts";
 import { jsonGateway } from "../../../src/api/http/json-gateway.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
@@ -18,7 +18,7 @@ import { etcdRoutes } from "../../../src/frontend/etcd-routes.ts";
 import { Router } from "../../../src/frontend/router.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage, LENGTH_PREFIX_BYTES } from "../../../src/net/grpc/message.ts";
-import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
 import { STATUS, type GrpcError } from "../../../src/net/grpc/status.ts";
 import { RPC } from "../../../src/net/methods.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../src/net/requests/request-limits.ts";
@@ -57,7 +57,7 @@ function damagedMachine(): KvStateMachine {
   segments.damagedValues.onDamageFound = () =>
     setImmediate(() => {
       for (const damaged of segments.damagedValues.unrepaired.values()) {
-        damaged.copySearchState = "lost";
+        damaged.intactCopySearchState = "lost";
         damaged.notifyWaiters();
       }
     });
@@ -65,15 +65,15 @@ function damagedMachine(): KvStateMachine {
 }
 
 async function startMember(): Promise<FakeCluster> {
-  const [machine, queue, clock] = [damagedMachine(), new TurnQueue(), new VirtualClock()];
+  const [machine, queue, clock] = [damagedMachine(), new FairScheduler(), new VirtualClock()];
   const context = {
     machine,
     queue,
     clock,
-    hub: new WatchHub(machine, undefined, { clock, add: (task) => queue.add(task) }),
-    headers: new ResponseHeaders("c", 0, () => 1),
+    watchHub: new WatchHub(machine, undefined, { clock, add: (task) => queue.add(task) }),
+    headerEncoder: new ResponseHeaderEncoder("c", 0, () => 1),
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights: EVERY_RIGHT,
+    authorizer: EVERY_RIGHT,
     hasLeader: () => true,
     access: {
       registerLeaderHandler: () => {},
@@ -101,7 +101,7 @@ async function startMember(): Promise<FakeCluster> {
     .store(0)
     .addMethods([
       ...kvService(context as unknown as EtcdContext),
-      [RPC.Watch.Watch.path, watchMethod(context)],
+      [RPC.Watch.Watch.path, createWatchMethod(context)],
     ]);
   return fakes;
 }

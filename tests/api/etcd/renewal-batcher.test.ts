@@ -10,7 +10,7 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 async function questionsOf(sentAtMs: readonly number[], lone = -1): Promise<string[]> {
   const clock = new VirtualClock();
   const leaderRequests: string[] = [];
-  const renew = new RenewalBatcher(clock).createStreamRenewer({
+  const renew = new RenewalBatcher(clock).createRenewFunctionForStream({
     async renew(ids) {
       leaderRequests.push(`${clock.nowMs()}: ${ids.join(" ")}`);
       await pause(clock, 2);

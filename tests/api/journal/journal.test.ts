@@ -9,7 +9,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
-import { Audit } from "../../../src/api/journal/audit.ts";
+import { ClientActionAuditor } from "../../../src/api/journal/audit.ts";
 import { droppedEventWarnings, journalService } from "../../../src/api/journal/journal-service.ts";
 import { Journal, MAX_JOURNAL_BYTES } from "../../../src/api/journal/journal.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
@@ -78,7 +78,7 @@ test("without a usable file, events stay in memory", async () => {
 
 test("failed logins are counted for each author, across a restart", async () => {
   await run((journal) => {
-    const audit = new Audit(journal, clock);
+    const audit = new ClientActionAuditor(journal, clock);
     for (let count = 0; count < 100; count++) audit.recordFailedLogin("10.0.0.7 alice");
     audit.recordFailedLogin("10.0.0.8");
   });
@@ -108,9 +108,9 @@ test("only root reads authors, addresses and names", async () => {
 });
 
 test("a request with an unknown outcome is not the author of another leader's change", async () => {
-  const audit = new Audit(await run(), clock);
+  const audit = new ClientActionAuditor(await run(), clock);
   const removal = { kind: "remove", id: 3, term: 1 } as const;
-  await audit.runWithAuthor(removal, "10.0.0.7", async () => ({ kind: "unknown" }));
+  await audit.runChangeAttributedTo(removal, "10.0.0.7", async () => ({ kind: "unknown" }));
   expect(audit.authorOf(removal)).not.toBeNull();
   expect(audit.authorOf({ ...removal, term: 2 })).toBeNull();
 });

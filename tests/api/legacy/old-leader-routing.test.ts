@@ -1,7 +1,7 @@
 /** Real nodes in virtual time. Server 0 leads, and accepts only the requests of clients. */
 import { expect, test } from "bun:test";
-import { routingWithOldLeaders } from "../../../src/api/legacy/old-leader-routing.ts";
-import type { OldLeaderReply } from "../../../src/api/legacy/old-leader.ts";
+import { createLegacyCompatibleRouting } from "../../../src/api/legacy/old-leader-routing.ts";
+import type { LegacyLeaderReply } from "../../../src/api/legacy/old-leader.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import type { LeaderLink } from "../../../src/routing/leader-link.ts";
@@ -11,7 +11,7 @@ const caller = { connection: null, header: () => null };
 const DENIED = new GrpcError(STATUS.permissionDenied, "denied");
 
 /** `replies` are those to the first attempts for a key. After them, and after "lost", the write takes effect. */
-async function start(replies: Readonly<Record<string, OldLeaderReply[]>> = {}) {
+async function start(replies: Readonly<Record<string, LegacyLeaderReply[]>> = {}) {
   const cluster = new NodeCluster(3);
   const { clock } = cluster;
   const node = cluster.node(1);
@@ -20,9 +20,9 @@ async function start(replies: Readonly<Record<string, OldLeaderReply[]>> = {}) {
   Object.defineProperty(node, "clusterVersion", { value: 1 });
   const refuse = (_to: number, _message: unknown, settle: (reply: "unimplemented") => void): void =>
     void clock.setTimer(1, () => settle("unimplemented"));
-  const link: LeaderLink = { forward: refuse, ask: refuse, close() {} };
+  const link: LeaderLink = { forward: refuse, askLeader: refuse, close() {} };
   const limits = { maxPendingProposals: 1000, maxPendingBytes: 1_000_000 };
-  const routing = routingWithOldLeaders({ node, clock, link, routerId: 1, limits }, (id) => ({
+  const routing = createLegacyCompatibleRouting({ node, clock, link, routerId: 1, limits }, (id) => ({
     async write(_caller, command, routed) {
       const reply = (command.kind === "put" ? replies[command.key]?.shift() : undefined) ?? Buffer.alloc(0);
       if (Buffer.isBuffer(reply) || reply === "lost") await cluster.node(id).execute({ ...command, routed });
@@ -34,7 +34,7 @@ async function start(replies: Readonly<Record<string, OldLeaderReply[]>> = {}) {
   const writer = { deadlineMs: clock.nowMs() + 7000, hasPermission: () => true, caller };
   const put = (key: string): Promise<unknown> => {
     const command: Command = { kind: "put", key, value: "v", request: null, routed: null };
-    return routing.writes.write(command, writer).then(
+    return routing.writeRouting.write(command, writer).then(
       ({ kind }) => kind,
       (error: unknown) => error,
     );
@@ -63,6 +63,9 @@ test("C8: after a doubt, the refusal of an old leader is an unknown outcome", as
 
 test("an old leader gets a question as the call of its client", async () => {
   const { cluster, routing, writer } = await start();
-  const answer = routing.leaderRequests.ask("/path", Buffer.from("body"), { ...writer, changesState: true });
+  const answer = routing.askLeaderRouting.askLeader("/path", Buffer.from("body"), {
+    ...writer,
+    changesState: true,
+  });
   expect(await cluster.finish(answer)).toEqual(Buffer.from("/path body"));
 });

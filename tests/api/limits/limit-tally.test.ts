@@ -1,37 +1,37 @@
 import { expect, test } from "bun:test";
-import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
+import { LimitViolationTracker } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
-import { QUOTA_MEASURES, RATE_MEASURES, type Limit } from "../../../src/engine/kv/limits.ts";
+import { QUOTA_KINDS, RATE_LIMIT_KINDS, type UsageLimit } from "../../../src/engine/kv/limits.ts";
 
-const LIMIT: Limit = { scope: "prefix", name: "/a/", keys: 1, writesPerSecond: 1, isDryRun: false };
+const LIMIT: UsageLimit = { scope: "prefix", name: "/a/", keys: 1, writesPerSecond: 1, isDryRun: false };
 
-function reached(limit: Limit) {
+function reached(limit: UsageLimit) {
   const now = { ms: 0, limits: [limit] };
-  const tally = new LimitTally(() => now.limits, createLogger("test"), { nowMs: () => now.ms });
-  tally.recordHit(limit, "keys");
+  const tally = new LimitViolationTracker(() => now.limits, createLogger("test"), { nowMs: () => now.ms });
+  tally.recordViolation(limit, "keys");
   return { now, tally };
 }
 
 test("a quota counts as refusing for a minute after its last refusal", () => {
   const { now, tally } = reached(LIMIT);
-  expect([tally.wasRecentlyEnforced(QUOTA_MEASURES), tally.wasRecentlyEnforced(RATE_MEASURES)]).toEqual([
-    true,
-    false,
-  ]);
+  expect([
+    tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS),
+    tally.wasAnyLimitRecentlyEnforced(RATE_LIMIT_KINDS),
+  ]).toEqual([true, false]);
   now.ms = 1000;
-  tally.recordHit(LIMIT, "keys");
+  tally.recordViolation(LIMIT, "keys");
   now.ms = 60_999;
-  expect(tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(true);
+  expect(tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS)).toBe(true);
   now.ms = 61_000;
-  expect(tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(false);
+  expect(tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS)).toBe(false);
 });
 
 test("a dry run, a raised quota and a removed one refuse nothing", () => {
-  expect(reached({ ...LIMIT, isDryRun: true }).tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(false);
+  expect(reached({ ...LIMIT, isDryRun: true }).tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS)).toBe(false);
   for (const limits of [[{ ...LIMIT, keys: 2 }], []]) {
     const { now, tally } = reached(LIMIT);
     now.limits = limits;
-    expect(tally.wasRecentlyEnforced(QUOTA_MEASURES)).toBe(false);
+    expect(tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS)).toBe(false);
   }
 });
 
@@ -39,7 +39,7 @@ test("with authentication, limits of one kind share a counter, which does not fa
   const { now, tally } = reached(LIMIT);
   const other = { ...LIMIT, name: "/b/" };
   now.limits = [LIMIT, other];
-  tally.recordHit(other, "keys");
+  tally.recordViolation(other, "keys");
   const before = JSON.stringify(tally.metrics(true));
   expect(before).toContain('[{"scope":"prefix","measure":"keys","dry_run":"false"},2]');
   now.limits = [other];

@@ -1,45 +1,45 @@
 import { expect, test } from "bun:test";
-import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
+import { LimitViolationTracker } from "../../../src/api/limits/limit-tally.ts";
 import { QuotaGate } from "../../../src/api/limits/quota-gate.ts";
 import { QuotaUsage } from "../../../src/api/limits/quota-usage.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { Command, CommandContent } from "../../../src/engine/kv/commands/command.ts";
-import { prefixKeyRange, singleKey } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
-import type { Limit } from "../../../src/engine/kv/limits.ts";
+import type { UsageLimit } from "../../../src/engine/kv/limits.ts";
 import type { TxnComparison, KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { ForwardHandler } from "../../../src/routing/forward-handler.ts";
-import { type LeaderLink, RETRY_LATER } from "../../../src/routing/leader-link.ts";
+import { type LeaderLink, QUOTA_UNDECIDED_RETRY_LATER } from "../../../src/routing/leader-link.ts";
 import { WriteRouting } from "../../../src/routing/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { longTest } from "../../long-test.ts";
 
 /** Three members in virtual time. The n-th write of a call of `write` is taken by member n % 3. */
-async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">)[]) {
+async function limited(...limits: readonly (Partial<UsageLimit> & Pick<UsageLimit, "name">)[]) {
   const cluster = await ledByServer0(3);
   const { clock } = cluster;
   const link: LeaderLink = {
     forward: (to, request, settle) =>
       void clock.setTimer(1, () =>
-        defined(members[to], "a member").forwardHandler.proposeForwarded(
+        requireDefined(members[to], "a member").forwardHandler.proposeForwarded(
           request,
           (reply) => void clock.setTimer(1, () => settle(reply)),
         ),
       ),
-    ask: () => expect.unreachable(),
+    askLeader: () => expect.unreachable(),
     close: () => {},
   };
   const members = [0, 1, 2].map((id) => {
     cluster.versions.set(id, 3);
     const node = cluster.node(id);
-    const machine = defined(cluster.machines.get(id), "a machine");
+    const machine = requireDefined(cluster.machines.get(id), "a machine");
     const usage = new QuotaUsage(machine);
-    const tally = new LimitTally(() => machine.clusterInfo.limits, createLogger("test"), clock);
+    const tally = new LimitViolationTracker(() => machine.clusterInfo.limits, createLogger("test"), clock);
     const forwardHandler = new ForwardHandler(node);
-    forwardHandler.quotaGate = new QuotaGate({ node, machine, usage, tally });
-    node.observe({ afterTurn: () => usage.runScanStep() && node.wake() });
+    forwardHandler.quotaGate = new QuotaGate({ node, machine, usage, limitViolationTracker: tally });
+    node.addObserver({ afterTurn: () => usage.runScanStep() && node.wake() });
     const parts = {
       node,
       clock,
@@ -52,7 +52,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
   const write = (...contents: readonly (CommandContent | Command)[]): Promise<string[]> => {
     const writer = { deadlineMs: clock.nowMs() + 5000, hasPermission: () => true };
     const outcomes = contents.map(async (content, n) => {
-      const outcome = await defined(members[n % 3], "a member").writes.write(
+      const outcome = await requireDefined(members[n % 3], "a member").writes.write(
         { request: null, routed: null, ...content } as Command,
         writer,
       );
@@ -67,7 +67,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
     });
   await write({ kind: "clusterInfo", change: { kind: "version", version: 3 } });
   for (const limit of limits) await set(limit);
-  return { ...defined(members[0], "a leader"), cluster, members, write, set };
+  return { ...requireDefined(members[0], "a leader"), cluster, members, write, set };
 }
 
 const REFUSED = expect.stringContaining("quota exceeded");
@@ -81,7 +81,7 @@ function encodedPut(key: string): Buffer {
 }
 
 function remove(key: string): KvOperation {
-  return { kind: "delete", range: singleKey(key), wantsFormer: false };
+  return { kind: "delete", range: singleKeyRange(key), wantsFormer: false };
 }
 
 function txn(
@@ -93,7 +93,7 @@ function txn(
 }
 
 function isMissing(key: string): TxnComparison {
-  return { range: singleKey(key), field: "modRevision", relation: "equal", operand: 0 };
+  return { range: singleKeyRange(key), field: "modRevision", relation: "equal", operand: 0 };
 }
 
 function many<T>(make: (n: number) => T): T[] {
@@ -108,7 +108,7 @@ test("Q2: 300 concurrent writers at three members fill a quota exactly, and othe
   ]);
   expect(outcomes.filter((each) => each === "done")).toHaveLength(80);
   expect(outcomes.filter((each) => each.includes('the prefix "a/" is 10 keys'))).toHaveLength(110);
-  expect(tally.hitCount(defined(machine.clusterInfo.limits[1], "a limit"), "bytes")).toBe(110);
+  expect(tally.violationCount(requireDefined(machine.clusterInfo.limits[1], "a limit"), "bytes")).toBe(110);
 });
 
 test("Q1: a full quota admits deletes, writes that do not grow, and branches that do not run", async () => {
@@ -176,7 +176,7 @@ test("nested quotas all hold, and a dry run only counts", async () => {
     expect.stringContaining('"a/"'),
     "done",
   ]);
-  expect(tally.hitCount(defined(machine.clusterInfo.limits[0], "a limit"), "keys")).toBe(5);
+  expect(tally.violationCount(requireDefined(machine.clusterInfo.limits[0], "a limit"), "keys")).toBe(5);
 });
 
 test("C8: a quota does not refuse the retry of a write that took effect", async () => {
@@ -237,11 +237,11 @@ test("Q2: a put gets no credit for a key that a running deletion has already tak
     node: cluster.node(0),
     machine: deleting,
     usage: { usageUnderPrefix: () => 0 },
-    tally,
+    limitViolationTracker: tally,
   });
-  expect(gate.isActive).toBe(true);
+  expect(gate.hasAnyQuota).toBe(true);
   const command = { ...put("a/1", "1234567890"), request: null, routed: null };
-  expect(gate.admit(encodeCommand(command))).toBe(RETRY_LATER);
+  expect(gate.reserveQuotaOrRefuse(encodeCommand(command))).toBe(QUOTA_UNDECIDED_RETRY_LATER);
 });
 
 test("Q2: a put does not take back what a running deletion has freed for another write", async () => {
@@ -254,11 +254,11 @@ test("Q2: a put does not take back what a running deletion has freed for another
       node: cluster.node(0),
       machine: deleting,
       usage: { usageUnderPrefix: () => 0 },
-      tally,
+      limitViolationTracker: tally,
     });
-    expect(gate.isActive).toBe(true);
-    expect(gate.admit(encodedPut("a/2"))).toBeFunction();
-    expect(gate.admit(encodedPut("a/1"))).toBe(RETRY_LATER);
+    expect(gate.hasAnyQuota).toBe(true);
+    expect(gate.reserveQuotaOrRefuse(encodedPut("a/2"))).toBeFunction();
+    expect(gate.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_UNDECIDED_RETRY_LATER);
   }
 });
 
@@ -269,11 +269,11 @@ test("Q2: an overwrite waits for the entries of earlier terms, but not for every
   const elected = { status: () => node.status(), appliedIndex: 0, termAt: () => 0 };
   const { store, clusterInfo } = machine;
   const applying = { store, clusterInfo, isApplying: true, isDuplicate: () => false };
-  const behind = new QuotaGate({ node: elected, machine, usage, tally });
-  const busy = new QuotaGate({ node, machine: applying, usage, tally });
-  expect(behind.isActive && busy.isActive).toBe(true);
-  expect(busy.admit(encodedPut("a/1"))).toBeFunction();
-  expect(behind.admit(encodedPut("a/1"))).toBe(RETRY_LATER);
+  const behind = new QuotaGate({ node: elected, machine, usage, limitViolationTracker: tally });
+  const busy = new QuotaGate({ node, machine: applying, usage, limitViolationTracker: tally });
+  expect(behind.hasAnyQuota && busy.hasAnyQuota).toBe(true);
+  expect(busy.reserveQuotaOrRefuse(encodedPut("a/1"))).toBeFunction();
+  expect(behind.reserveQuotaOrRefuse(encodedPut("a/1"))).toBe(QUOTA_UNDECIDED_RETRY_LATER);
 });
 
 test("V1: no member routes a command that needs a higher cluster version", async () => {

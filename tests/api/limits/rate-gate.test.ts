@@ -12,7 +12,7 @@ import { createMemorySocketPair } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
-import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
+import { LimitViolationTracker } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { METHODS, RPC } from "../../../src/net/methods.ts";
@@ -36,7 +36,7 @@ async function gated() {
   const rates = new MemberRateLimiter({
     memberId: 0,
     clock,
-    tally: new LimitTally(() => [], log, clock),
+    limitViolationTracker: new LimitViolationTracker(() => [], log, clock),
     broadcastUsage: () => {},
   });
   rates.setLimits([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
@@ -44,7 +44,7 @@ async function gated() {
     rateLimiter: rates,
     machine: {} as StateReader,
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights: {
+    authorizer: {
       mayAccessKeys: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
       historyVisibilityOf: () => ({ readableRanges: null, showsClientAddresses: false }),
       userOf: () => "",
@@ -77,7 +77,7 @@ longTest("Q3: a call passes more waiting ones of its connection than there is ro
   port.rates.setLimits([]);
   await port.clock.advance(0);
   expect(new Set(await Promise.all(flood))).toEqual(new Set(["served"]));
-  expect(port.gate.waitingBytes).toBe(0);
+  expect(port.gate.queuedRequestBytes).toBe(0);
 });
 
 test.each([

@@ -2,40 +2,41 @@
 import { expect, test } from "bun:test";
 import type { ChargedAccess } from "../../../src/api/limits/request-cost.ts";
 import { MemberRateLimiter } from "../../../src/api/limits/rates.ts";
-import { prefixKeyRange, singleKey } from "../../../src/engine/kv/key-range.ts";
-import type { Limit } from "../../../src/engine/kv/limits.ts";
+import { prefixKeyRange, singleKeyRange } from "../../../src/engine/kv/key-range.ts";
+import type { UsageLimit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
-const PUT: ChargedAccess = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
-const DELETE: ChargedAccess = { isWrite: true, range: prefixKeyRange("/a/"), bytes: 3 };
+const PUT: ChargedAccess = { isWrite: true, range: singleKeyRange("/a/k"), keyValueBytesIfKnown: 100 };
+const DELETE: ChargedAccess = { isWrite: true, range: prefixKeyRange("/a/"), keyValueBytesIfKnown: 3 };
 const SWEEP: ChargedAccess = { ...DELETE };
-const LIST: ChargedAccess = { isWrite: false, range: prefixKeyRange("/"), bytes: null };
+const LIST: ChargedAccess = { isWrite: false, range: prefixKeyRange("/"), keyValueBytesIfKnown: null };
 
-function clusterWith(numbers: Partial<Limit>) {
+function clusterWith(numbers: Partial<UsageLimit>) {
   const clock = new VirtualClock();
   const state = { served: [0, 0, 0], reached: 0, reports: 0, down: -1 };
-  const tally = { recordHit: () => void (state.reached += 1), logQueueOverflow: () => {} };
+  const tally = { recordViolation: () => void (state.reached += 1), warnThatQueueIsFull: () => {} };
   const members: MemberRateLimiter[] = [0, 1, 2].map(
     (id) =>
       new MemberRateLimiter({
         memberId: id,
         clock,
-        tally,
+        limitViolationTracker: tally,
         broadcastUsage: (uses) => {
           state.reports += 1;
           for (const [to, other] of members.entries())
-            if (to !== id && id !== state.down) clock.setTimer(2, () => other.receiveReport(id, uses));
+            if (to !== id && id !== state.down)
+              clock.setTimer(2, () => other.receivePeerUsageReport(id, uses));
         },
       }),
   );
-  const set = (changed: Partial<Limit> | null): void => {
-    const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: false, ...changed };
+  const set = (changed: Partial<UsageLimit> | null): void => {
+    const limit: UsageLimit = { scope: "prefix", name: "/a/", isDryRun: false, ...changed };
     for (const member of members) member.setLimits(changed === null ? [] : [limit]);
   };
   const call = (id: number, access: ChargedAccess, onPassed: () => void, user = "") => {
     const reservation =
       members[id]?.createReservation(
-        { branches: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
+        { accessesByTxnBranch: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
         () => user,
       ) ?? null;
     if (reservation?.acquireOrEnqueue(onPassed) !== false) onPassed();
@@ -121,7 +122,7 @@ test("a dry run only counts, and other keys and users have no rate", () => {
   let passed = 0;
   for (let n = 0; n < 5; n++) call(0, PUT, () => (passed += 1));
   expect([passed, state.reached]).toEqual([5, 4]);
-  expect(call(0, { ...PUT, range: singleKey("/a0") }, () => {})).toBeNull();
+  expect(call(0, { ...PUT, range: singleKeyRange("/a0") }, () => {})).toBeNull();
   set({ scope: "user", name: "batch", writesPerSecond: 1 });
   expect(["batch", "web"].map((user) => call(0, PUT, () => {}, user) !== null)).toEqual([true, false]);
 });
@@ -130,7 +131,7 @@ test("the use of a rate includes the calls that a dry run lets pass", async () =
   const { clock, call, members } = clusterWith({ writesPerSecond: 1, isDryRun: true });
   for (let n = 0; n < 30; n++) call(0, PUT, () => {});
   await clock.advance(1000);
-  const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: true };
+  const limit: UsageLimit = { scope: "prefix", name: "/a/", isDryRun: true };
   expect(members.map((member) => member.usagePerSecond(limit, "writesPerSecond"))).toEqual([10, 0, 0]);
 });
 
@@ -157,7 +158,7 @@ test("Q3: a deletion helps no read past its rate", async () => {
   flood([0], LIST);
   let hasPassed = false;
   members[0]
-    ?.createReservation({ branches: [[DELETE, LIST]], priority: 1 }, () => "")
+    ?.createReservation({ accessesByTxnBranch: [[DELETE, LIST]], priority: 1 }, () => "")
     ?.acquireOrEnqueue(() => (hasPassed = true));
   await clock.advance(3000);
   expect(hasPassed).toBe(false);

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import {
-  effectOfPredictedBranch,
-  netGrowth,
+  effectIfAppliedNow,
+  netQuotaUsageChange,
   effectOfAllBranches,
 } from "../../../src/api/limits/write-effect.ts";
 import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
@@ -29,7 +29,7 @@ test.each([
       failure: [put("a/2", "x".repeat(50))],
     };
     const command = { kind: "operation", operation, request: null, routed: null } as const;
-    const effect = effectOfPredictedBranch(machine.store, command, effectOfAllBranches(command));
-    expect(netGrowth(machine.store, "a/", effect).bytes).toBe(bytes);
+    const effect = effectIfAppliedNow(machine.store, command, effectOfAllBranches(command));
+    expect(netQuotaUsageChange(machine.store, "a/", effect).bytes).toBe(bytes);
   },
 );

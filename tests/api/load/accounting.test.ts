@@ -10,7 +10,7 @@ function member() {
   const time = { nowMs: 1_000_000, endSecond: (): void => {} };
   let draws = 0;
   const accounting = new LoadAccounting({
-    finishedCalls: calls,
+    finishedCallPublisher: calls,
     clock: { setTimer: (_, action) => ((time.endSecond = action), { cancel: () => {} }) },
     timeOfDay: () => time.nowMs,
     randomInt: (min, max) => min + (Number(Bun.hash.crc32(String(draws++))) % (max - min + 1)),

@@ -18,11 +18,11 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     record: Object.assign(new CallRecord(), parts),
     ...parts,
   } as unknown as ServerCall;
-  if ("isDelayed" in parts) call.record.rateLimitDelay = { beganMs: 1010, endedMs: null };
+  if ("isDelayed" in parts) call.record.rateLimitedPeriod = { beganMs: 1010, endedMs: null };
   const answer = "isLong" in parts ? trackSending(call, { byteLength: 1, chunks: [] }) : null;
   const finished: FinishedCall = {
     kind: "call",
-    path,
+    methodPath: path,
     call,
     status: 0,
     hasFailed: false,
@@ -30,7 +30,7 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
     bytesIn: 20,
     bytesOut: 9000,
     client: () => ({ address: "::1", port: 5, user: "batch" }),
-    keyOperations: () => [{ kind: "read", key: "/a/", rangeEnd: "\xff", bytes: 9 }],
+    keyOperations: () => [{ kind: "read", key: "/a/", rangeEnd: "\xff", bytesInRequest: 9 }],
   };
   createCallLogger(
     { debug: add, warn: add },

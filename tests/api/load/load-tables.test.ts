@@ -12,11 +12,11 @@ function ranked(heavy: (at: number) => string, light: (at: number) => string) {
   for (let at = 0; at < 6000; at++) {
     const key = at % 3 === 0 ? heavy(at) : light(at);
     const client = { address: "10.0.0.1", port: at % 3 === 0 ? 7 : 1000 + at, user: "kube" };
-    members[at % 2]?.addClient(client, { method: "Put", key }, CALL, 1);
+    members[at % 2]?.addLoadOfClient(client, { method: "Put", key }, CALL, 1);
     members[at % 2]?.prefixes.add(key, CALL);
   }
   const cluster = new LoadTables();
-  for (const member of members) cluster.addFromWire(member.toMergeableWire());
+  for (const member of members) cluster.addFromWire(member.shrinkAndExportForMerging());
   return cluster.topRowsForDisplay(20);
 }
 
@@ -42,7 +42,7 @@ longTest.each<[string, (at: number) => string, (at: number) => string]>([
 });
 
 test("a later page of a list counts for the prefix of the list", () => {
-  expect(accessedKeyPrefix({ kind: "read", key: "/pods/a/b\0", rangeEnd: "/pods0", bytes: 0 })).toBe(
+  expect(accessedKeyPrefix({ kind: "read", key: "/pods/a/b\0", rangeEnd: "/pods0", bytesInRequest: 0 })).toBe(
     "/pods/",
   );
 });

@@ -1,8 +1,8 @@
 /** Prometheus sees no increase in the first sample of a series, so a counter must exist before its first failure. */
 import { expect, test } from "bun:test";
-import { probeMetrics, probeHandlersByPath } from "../../../src/api/http/probes.ts";
+import { collectHealthProbeMetrics, probeHandlersByPath } from "../../../src/api/http/probes.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
-import { processMetrics, type Metric } from "../../../src/base/observability/metrics.ts";
+import { collectProcessMetrics, type Metric } from "../../../src/base/observability/metrics.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
@@ -40,9 +40,9 @@ test.each([
   [RPC.KV.Range.path, STATUS.deadlineExceeded, "raftkv_calls_failed_total", { kind: "read" }],
 ])("the first failure of %s with status %d raises %s from zero", (path, status, name, labels) => {
   const metrics = new CallMetrics();
-  expect(valuesOf(metrics.read(), name, labels)).toEqual([0]);
+  expect(valuesOf(metrics.collect(), name, labels)).toEqual([0]);
   finish(metrics, path, status);
-  expect(valuesOf(metrics.read(), name, labels)).toEqual([1]);
+  expect(valuesOf(metrics.collect(), name, labels)).toEqual([1]);
 });
 
 test("an error in a reply is a failed call, but a redirection, a caller's mistake or the end of a stream is not", () => {
@@ -51,20 +51,25 @@ test("an error in a reply is a failed call, but a redirection, a caller's mistak
   finish(metrics, RPC.KV.Put.path, STATUS.permissionDenied);
   finish(metrics, RPC.Watch.Watch.path, STATUS.unavailable);
   finish(metrics, RPC.Lock.Lock.path, STATUS.deadlineExceeded);
-  expect(valuesOf(metrics.read(), "raftkv_calls_failed_total")).toEqual([0, 0, 0]);
+  expect(valuesOf(metrics.collect(), "raftkv_calls_failed_total")).toEqual([0, 0, 0]);
   finish(metrics, RPC.FrontEnd.Put.path, STATUS.ok, "UNKNOWN_OUTCOME");
-  expect(valuesOf(metrics.read(), "raftkv_calls_failed_total", { kind: "write" })).toEqual([1]);
-  expect(valuesOf(metrics.read(), "raftkv_calls_total", { kind: "write" })).toEqual([3]);
+  expect(valuesOf(metrics.collect(), "raftkv_calls_failed_total", { kind: "write" })).toEqual([1]);
+  expect(valuesOf(metrics.collect(), "raftkv_calls_total", { kind: "write" })).toEqual([3]);
 });
 
 test("a health check has a counter of errors before it has run", () => {
   probeHandlersByPath({ problems: () => [] });
   expect(
-    valuesOf(probeMetrics(), "etcd_server_healthchecks_total", { name: "write", status: "error" }),
+    valuesOf(collectHealthProbeMetrics(), "etcd_server_healthchecks_total", {
+      name: "write",
+      status: "error",
+    }),
   ).toHaveLength(1);
 });
 
 test("the start time of the process is constant, because rules take each change for a restart", () => {
-  const times = Array.from({ length: 10 }, () => valuesOf(processMetrics(), "process_start_time_seconds"));
+  const times = Array.from({ length: 10 }, () =>
+    valuesOf(collectProcessMetrics(), "process_start_time_seconds"),
+  );
   expect(new Set(times.flat()).size).toBe(1);
 });

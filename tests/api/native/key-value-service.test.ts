@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { keyValueService, type ServiceContext } from "../../../src/api/native/key-value-service.ts";
+import { keyValueService, type KeyValueServiceContext } from "../../../src/api/native/key-value-service.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
@@ -11,11 +11,11 @@ import { anonymousCall } from "../call-context.ts";
 test("I4: the answer to a Get does not keep the buffer of its request", async () => {
   const context = {
     node: { get: () => "v" },
-    valueLength: () => 1,
-    rights: { check() {} },
+    getValueLength: () => 1,
+    authorizer: { check() {} },
     limits: { maxKeyBytes: 1 },
   };
-  const service = keyValueService(context as unknown as ServiceContext);
+  const service = keyValueService(context as unknown as KeyValueServiceContext);
   const request = Buffer.from("k, and megabytes of unknown fields");
   const { key } = await service.Get({ arg: request.subarray(0, 1), consistency: "LOCAL" }, anonymousCall());
   request.fill(0);
@@ -26,10 +26,10 @@ test("I4: a large value is read from the store only when its client has room", a
   const value = "v".repeat(1024 * 1024);
   let [asked, reads, answered, isReading] = [0, 0, 0, false];
   const get = (): string => ((reads += 1), value);
-  const valueLength = (): number => ((asked += 1), value.length);
-  const context = { node: { get }, valueLength, rights: { check() {} }, limits: { maxKeyBytes: 1 } };
+  const getValueLength = (): number => ((asked += 1), value.length);
+  const context = { node: { get }, getValueLength, authorizer: { check() {} }, limits: { maxKeyBytes: 1 } };
   const server = new RpcServer();
-  server.addService("KeyValueStore", keyValueService(context as unknown as ServiceContext));
+  server.addService("KeyValueStore", keyValueService(context as unknown as KeyValueServiceContext));
   const port = await freePorts(1);
   await server.listen(["127.0.0.1"], port);
   const client = new GrpcClient(`127.0.0.1:${port}`, {

@@ -39,8 +39,8 @@ class Service {
     remainingMs: number | null = TIMEOUT_MS,
   ): Promise<Partial<GenericResponse>> {
     const handlers = membershipHandlers({
-      audit: { runWithAuthor: (_subject, _author, attempt) => attempt() },
-      rights: { authorOf: () => "" },
+      audit: { runChangeAttributedTo: (_subject, _author, attempt) => attempt() },
+      authorizer: { authorOf: () => "" },
       node: this.cluster.node(id),
       identity: { clusterId: CLUSTER_ID, serverId: id, members: [] },
       addresses: addressesFrom(BASE_PORT),

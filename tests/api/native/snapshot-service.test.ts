@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
 import { snapshotHandlers } from "../../../src/api/native/snapshot-service.ts";
-import type { SnapshotReply, Outgoing } from "../../../src/net/wire/wire.ts";
+import type { SnapshotReply, MessageToSend } from "../../../src/net/wire/wire.ts";
 import { EVERY_RIGHT } from "../every-right.ts";
 import { anonymousCall } from "../call-context.ts";
 import { fill, NodeCluster } from "../../engine/node/node-cluster.ts";
@@ -13,7 +13,7 @@ interface Service {
   readonly cluster: NodeCluster;
   readonly handlers: (id: number) => ReturnType<typeof snapshotHandlers>;
   /** Calls TakeSnapshot and advances the clock until it is done. */
-  readonly take: (id: number) => Promise<Outgoing<SnapshotReply>>;
+  readonly take: (id: number) => Promise<MessageToSend<SnapshotReply>>;
 }
 
 /** Three servers with 50 keys, led by server 0. */
@@ -35,7 +35,7 @@ async function service(): Promise<Service> {
   return { cluster, handlers, take };
 }
 
-function idOf({ index = 0, term = 0, totalBytes = 0, checksum = "" }: Outgoing<SnapshotReply>) {
+function idOf({ index = 0, term = 0, totalBytes = 0, checksum = "" }: MessageToSend<SnapshotReply>) {
   return { index, term, totalBytes, checksum };
 }
 

@@ -19,7 +19,7 @@ async function serve(handlers: Handlers<"Load">): Promise<AsyncDisposable & { re
 
 test("the present of a release that ignores the time is not shown as the past", async () => {
   await using old = await serve({
-    Top: async () => ({ windowMs: 5000, ...new LoadTables().toMergeableWire(), members: [] }),
+    Top: async () => ({ windowMs: 5000, ...new LoadTables().shrinkAndExportForMerging(), members: [] }),
     Series: async () => ({}),
   });
   const current = new CurrentCluster(PLAIN_AUTHENTICATOR);

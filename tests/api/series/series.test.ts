@@ -6,9 +6,9 @@ import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { CallMetrics } from "../../../src/api/metrics/call-metrics.ts";
 import { SERIES_RETENTION_MS, FULL_RESOLUTION_RETENTION_MS } from "../../../src/api/series/points.ts";
-import { SeriesRecorder } from "../../../src/api/series/series-recorder.ts";
+import { TimeSeriesRecorder } from "../../../src/api/series/series-recorder.ts";
 import { PLAIN_AUTHENTICATOR } from "../../../src/auth/identity.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Histogram } from "../../../src/base/observability/metrics.ts";
 import { MINUTE_MS } from "../../../src/base/time.ts";
 import { encodeTextRecord } from "../../../src/engine/storage/text-record.ts";
@@ -34,13 +34,18 @@ async function member(disk: MemoryDisk, startMs = START_MS) {
   const metrics = Object.assign(new CallMetrics(undefined, () => clock.nowMs()), {
     finishedCallListener: calls,
   });
-  const series = new SeriesRecorder({
+  const series = new TimeSeriesRecorder({
     fs: disk.mount(),
     path: PATH,
     clock,
     timeOfDay,
     log: { warn: (what) => void warnings.push(what) },
-    accounting: new LoadAccounting({ finishedCalls: calls, clock, timeOfDay, randomInt: (min) => min }),
+    loadAccounting: new LoadAccounting({
+      finishedCallPublisher: calls,
+      clock,
+      timeOfDay,
+      randomInt: (min) => min,
+    }),
     readCounters: () => ({
       ...metrics.totals(),
       fsyncDurations: new Histogram(),
@@ -100,9 +105,9 @@ test("a crash keeps the begun minute, a stop keeps everything, and the time betw
   expect(seconds(FULL_RESOLUTION_RETENTION_MS)).toEqual([0, 5, 40, 120]);
   expect(seconds(HOUR_MS)).toEqual([0, 120]);
   expect(
-    series.minuteRecords.recordedLoadOfMinute(START_MS)?.tables.topRowsForDisplay(5).clients,
+    series.perMinuteStatsStore.recordedLoadOfMinute(START_MS)?.tables.topRowsForDisplay(5).clients,
   ).toMatchObject([{ port: 7, load: { calls: 11 } }]);
-  expect(series.minuteRecords.recordedLoadOfMinute(START_MS + MINUTE_MS)).toBeNull();
+  expect(series.perMinuteStatsStore.recordedLoadOfMinute(START_MS + MINUTE_MS)).toBeNull();
 });
 
 test("the steps from before a restart count each call once, and last as long as those of other members", async () => {
@@ -161,7 +166,7 @@ test("records of another format and a full disk are warnings", async () => {
   await pass(70_000);
   expect(seconds(HOUR_MS)).toEqual([0, 60]);
   expect(warnings).toEqual(["some minutes of the series are lost", "the series are not saved"]);
-  expect(series.minuteRecords.fileWarning).not.toBe("");
+  expect(series.perMinuteStatsStore.fileWarning).not.toBe("");
 });
 
 function noise(seed: string, encoding: "binary" | "base64"): string {
@@ -175,7 +180,10 @@ longTest(
     disk.capacityBytes = 5_000_000;
     const { series, pass, warnings } = await member(disk);
     await pass(6000);
-    const point = { ...defined(series.minuteRecords.points()[0], "no point"), durationMs: MINUTE_MS };
+    const point = {
+      ...requireDefined(series.perMinuteStatsStore.points()[0], "no point"),
+      durationMs: MINUTE_MS,
+    };
     const endMs = START_MS + 3 * SERIES_RETENTION_MS;
     for (let timeMs = START_MS; timeMs < endMs; timeMs += MINUTE_MS) {
       const tables = new LoadTables();
@@ -190,20 +198,20 @@ longTest(
           port,
           user: noise(`u${port}`, "base64"),
         };
-        tables.addClient(client, { method: "DeleteRange", key: noise(`k${port}`, "binary") }, load, 1);
+        tables.addLoadOfClient(client, { method: "DeleteRange", key: noise(`k${port}`, "binary") }, load, 1);
         tables.prefixes.add(noise(`p${port}`, "binary"), load);
       }
-      series.minuteRecords.put({ ...point, timeMs }, tables);
-      series.minuteRecords.saveLatestRecord();
+      series.perMinuteStatsStore.put({ ...point, timeMs }, tables);
+      series.perMinuteStatsStore.saveLatestRecord();
       await settled();
     }
     expect(warnings).toEqual([]);
-    const { minuteRecords } = (await member(disk, endMs)).series;
-    expect(minuteRecords.points()).toHaveLength(1441);
-    const { clients, prefixes } = defined(
-      minuteRecords.recordedLoadOfMinute(endMs - SERIES_RETENTION_MS),
+    const { perMinuteStatsStore } = (await member(disk, endMs)).series;
+    expect(perMinuteStatsStore.points()).toHaveLength(1441);
+    const { clients, prefixes } = requireDefined(
+      perMinuteStatsStore.recordedLoadOfMinute(endMs - SERIES_RETENTION_MS),
       "no record",
-    ).tables.toMergeableWire();
+    ).tables.shrinkAndExportForMerging();
     expect(clients[0]?.port).toBe(1);
     expect(prefixes[0]?.prefix.toString("latin1")).toBe(noise("p1", "binary").slice(0, 128));
   },

@@ -4,13 +4,13 @@ import { backupService } from "../../../src/api/backup/backup-service.ts";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
 import type { CallContext } from "../../../src/api/rpc-server.ts";
 import { BackupAgent } from "../../../src/backup/agent/agent.ts";
-import type { MemberSource } from "../../../src/backup/agent/sources.ts";
+import type { SourceMember } from "../../../src/backup/agent/sources.ts";
 import { listArchivedHistories } from "../../../src/backup/archive/archive-objects.ts";
 import type { ArchivedHistory } from "../../../src/backup/archive/catalogue.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Clock } from "../../../src/base/clock.ts";
@@ -25,8 +25,8 @@ import { services } from "../../../src/net/wire/definition.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
-import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
-import { testRestoreArchive } from "../../../src/backup/archive/test-restore.ts";
+import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
+import { findDamageByTestRestore } from "../../../src/backup/archive/test-restore.ts";
 import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
 
 export const IDS = [0, 1, 2] as const;
@@ -64,7 +64,7 @@ export interface RunningAgent {
 
 export class BackedCluster {
   readonly clock: VirtualClock;
-  readonly store: FaultyStore;
+  readonly store: FaultyObjectStore;
   readonly members = new Map<number, Member>();
   /** Members that the others cannot reach, but the agent can. */
   readonly cutOff = new Set<number>();
@@ -83,7 +83,7 @@ export class BackedCluster {
 
   constructor(seed = 0, clock = new VirtualClock()) {
     this.clock = clock;
-    this.store = new FaultyStore(seed);
+    this.store = new FaultyObjectStore(seed);
   }
 
   /** Replaces all members by those of a new cluster. */
@@ -93,7 +93,7 @@ export class BackedCluster {
     this.disks = IDS.map(() => new MemoryDisk());
     const members = initialConfiguration(IDS);
     for (const serverId of IDS) {
-      const identity = { clusterId, serverId, members, firstVersion: MAX_SUPPORTED_VERSION };
+      const identity = { clusterId, serverId, members, firstVersion: MAX_SUPPORTED_CLUSTER_VERSION };
       await createServerStorage(this.#disk(serverId).mount(), "state", identity);
       await this.start(serverId);
     }
@@ -106,7 +106,7 @@ export class BackedCluster {
   }
 
   member(id: number | null = this.leader): Member {
-    return defined(this.members.get(id ?? -1), `server ${id} runs`);
+    return requireDefined(this.members.get(id ?? -1), `server ${id} runs`);
   }
 
   kill(id: number): void {
@@ -133,7 +133,7 @@ export class BackedCluster {
         maxBatchEntries: 100,
         maxBatchBytes: 1_000_000,
         maxInflight: 4,
-        maxCommittedPerBatch: 50,
+        maxEntriesPerApplyBatch: 50,
         windowBytes: 0,
         randomInt: (min, max) => Math.min(max, min + id * 2),
       },
@@ -166,9 +166,9 @@ export class BackedCluster {
       identity: recovered.identity,
       members: { list: () => [] },
       snapshots: new OpenSnapshots(clock),
-      rights: { check: () => {}, authorOf: () => "" },
+      authorizer: { check: () => {}, authorOf: () => "" },
       audit: { recordDownload() {} },
-      broadcastReport: (report) =>
+      broadcastBackupProgress: (report) =>
         Promise.allSettled(
           IDS.filter((to) => to !== id && this.#connects(id, to)).map(async (to) =>
             this.members.get(to)?.service.ReportArchived({ ...report, to }, CALL),
@@ -183,11 +183,11 @@ export class BackedCluster {
     const clock = new Process(this.clock);
     const logAt = (level: string) => (message: string) => void this.lines.push(`${level}: ${message}`);
     const log = { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
-    const sources = { all: IDS.map((id) => this.sourceOf(id, clock)), refresh: async () => {} };
+    const sources = { all: IDS.map((id) => this.sourceOf(id, clock)), discoverMembers: async () => {} };
     const agentId = `agent-${(this.#agents += 1)}`;
     const agent = new BackupAgent({
       store: this.#storeOf(clock),
-      sources,
+      sourceMembers: sources,
       clock,
       log,
       agentId,
@@ -199,7 +199,7 @@ export class BackedCluster {
       listingIntervalMs: 3000,
       testRestoreIntervalMs: 1e9,
       runTestRestore: (base) => {
-        const proof = testRestoreArchive(
+        const proof = findDamageByTestRestore(
           { store: parts.store ?? this.store, scratchDirectory: tmpdir() },
           base,
         );
@@ -265,14 +265,14 @@ export class BackedCluster {
 
   async catalogue(): Promise<ArchivedHistory> {
     const all = await listArchivedHistories(this.store);
-    return defined(
+    return requireDefined(
       all.find(({ clusterId }) => clusterId === this.#clusterId),
       "the archive has the cluster",
     );
   }
 
   #disk(id: number): MemoryDisk {
-    return defined(this.disks[id], "there is a disk");
+    return requireDefined(this.disks[id], "there is a disk");
   }
 
   #connects(from: number, to: number): boolean {
@@ -281,7 +281,7 @@ export class BackedCluster {
 
   #transportOf(from: number, clock: Clock): Transport {
     return {
-      openIdleConnection: () => () => {},
+      connectToDetectPeerExit: () => () => {},
       sinceProgressMs: () => null,
       setPeers: () => {},
       close: () => {},
@@ -301,10 +301,10 @@ export class BackedCluster {
   }
 
   /** Messages are encoded, as on the wire. A call to a member that is killed meanwhile gets no answer. */
-  sourceOf(id: number, clock: Clock): MemberSource {
+  sourceOf(id: number, clock: Clock): SourceMember {
     const call = (method: string, request: object, timeoutMs: number): Promise<unknown> =>
       new Promise((resolve, reject) => {
-        const rpc = defined(services.Backup[method], method);
+        const rpc = requireDefined(services.Backup[method], method);
         const fail = (): void => reject(new RaftKvError("unavailable", `server ${id} does not answer`));
         const member = this.members.get(id);
         const timer = clock.setTimer(member === undefined ? 1 : Math.min(timeoutMs, 2000), fail);
@@ -323,7 +323,7 @@ export class BackedCluster {
           (error: unknown) => settle(() => reject(error)),
         );
       });
-    return { isConfigured: true, call: call as MemberSource["call"] };
+    return { isAtConfiguredAddress: true, call: call as SourceMember["call"] };
   }
 
   /** Each call takes 20 ms. An agent that is killed meanwhile does not learn the outcome. */

@@ -7,7 +7,7 @@ import { pause } from "../../../src/base/clock.ts";
 import { atWaypoint, hashName, logName } from "../archive/sample-names.ts";
 import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 import { ScriptedMember, writeAt } from "./scripted-member.ts";
-import { samplesSinceFullCopy } from "../../../src/engine/kv/state/lineage.ts";
+import { lineageSinceStandbyFullCopy } from "../../../src/engine/kv/state/lineage.ts";
 
 test("K7: an agent stores a base, its hash and the log, proves them once, and reports that", async () => {
   const { backup, store, member } = await runningBackup();
@@ -418,7 +418,7 @@ test("K8: a new history after the load of a standby is no error", async () => {
   const { backup, store, member, agent } = await runningBackup();
   agent.abort();
   member.write("6");
-  member.reply = { waypoints: samplesSinceFullCopy(member.readLog().waypoints, 6) };
+  member.reply = { waypoints: lineageSinceStandbyFullCopy(member.readLog().waypoints, 6) };
   backup.start();
   await backup.pass(500);
   expect([store.summary("a.2/base"), backup.linesWith("error")]).toEqual(["base 6", []]);

@@ -1,12 +1,15 @@
 import { expect, test } from "bun:test";
 import {
-  readUpToDateState,
-  findContinuation,
-  recordClusterStillRunning,
+  readUpToDateLogPosition,
+  chooseHistoryToAppendTo,
+  recordClusterWasNotReplaced,
 } from "../../../src/backup/agent/continuation.ts";
 import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
-import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
-import { sampleChecksumAt, samplesSinceFullCopy } from "../../../src/engine/kv/state/lineage.ts";
+import { formatObjectName, type ParsedObjectName } from "../../../src/backup/archive/layout.ts";
+import {
+  checksumOfSampleAtOrBefore,
+  lineageSinceStandbyFullCopy,
+} from "../../../src/engine/kv/state/lineage.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import {
   atWaypoint,
@@ -27,12 +30,12 @@ function setUp() {
   const member = new ScriptedMember(time.clock);
   member.elect();
   member.write("5", "6");
-  const find = (names: readonly ObjectName[], ...refuted: readonly string[]) =>
+  const find = (names: readonly ParsedObjectName[], ...refuted: readonly string[]) =>
     time.outcomeOf(
-      findContinuation(
+      chooseHistoryToAppendTo(
         historiesOf(...names),
         member.readLog(),
-        { all: [member], refresh: async () => {} },
+        { all: [member], discoverMembers: async () => {} },
         new Set(refuted),
       ),
       100,
@@ -42,9 +45,9 @@ function setUp() {
 
 const { waypoints } = setUp().member.readLog();
 const ownBase = (index: number, branch = 1) =>
-  baseName(index, { ...atWaypoint(sampleChecksumAt(waypoints, index)), branch });
+  baseName(index, { ...atWaypoint(checksumOfSampleAtOrBefore(waypoints, index)), branch });
 
-test.each<[string, ObjectName[], number]>([
+test.each<[string, ParsedObjectName[], number]>([
   ["nothing", [], 1],
   ["its own past", [ownBase(3), hashName(3)], 1],
   ["two folders of its own past", [ownBase(3), ownBase(5, 2)], 2],
@@ -81,7 +84,7 @@ test("K5: a new history records what it shares with each other one", async () =>
   ];
   expect(await find(names)).toMatchObject({ originMarkers: origins, followsLoad: false });
   expect(await find([ownBase(5)], "a")).toMatchObject({ originMarkers: [{ index: 4, parentIndex: 5 }] });
-  member.reply = { waypoints: samplesSinceFullCopy(waypoints, 5) };
+  member.reply = { waypoints: lineageSinceStandbyFullCopy(waypoints, 5) };
   expect(await find([ownBase(3)])).toMatchObject({ originMarkers: [{ index: 0 }], followsLoad: true });
   expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
 });
@@ -91,7 +94,7 @@ test.each([{ isCurrent: false }, { clusterId: "b" }])(
   async (reply) => {
     const { time, member } = setUp();
     member.reply = reply;
-    expect(await time.outcomeOf(readUpToDateState(member, "a"), 10)).toBe("the cluster has no leader");
+    expect(await time.outcomeOf(readUpToDateLogPosition(member, "a"), 10)).toBe("the cluster has no leader");
   },
 );
 
@@ -100,7 +103,7 @@ test("K3: a cluster that runs beside a later one notes that once", async () => {
   for (const name of [baseName(3), originName(2, 3), originName(0, 0, { clusterId: "c" })])
     await store.put(formatObjectName(name), Buffer.alloc(0));
   for (const [at, isRunning] of [false, true, true].entries())
-    await recordClusterStillRunning(
+    await recordClusterWasNotReplaced(
       { store, wallMs: () => at },
       await readArchivedHistory(store, "a"),
       async () => isRunning,

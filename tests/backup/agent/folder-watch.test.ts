@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { FolderMonitor } from "../../../src/backup/agent/folder-watch.ts";
+import { ArchiveFolderMonitor } from "../../../src/backup/agent/folder-watch.ts";
 import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
@@ -18,9 +18,9 @@ async function watching() {
     uploadedSize: (name: string) => (name === LOG ? 3 : undefined),
   });
   await store.put(BASE, Buffer.from("base"));
-  const watch = new FolderMonitor(store);
+  const watch = new ArchiveFolderMonitor(store);
   const findsHarm = async (): Promise<boolean> =>
-    watch.detectDamage((await readArchivedHistory(store, "a")).objects);
+    watch.hasAlteredOrUnreadableObject((await readArchivedHistory(store, "a")).objects);
   expect(await findsHarm()).toBe(false);
   return { store, watch, findsHarm };
 }
@@ -46,7 +46,7 @@ test.each([
   await store.put(LOG, Buffer.from("log"));
   store.beforeCall = (operation) =>
     operation === "get" ? Promise.reject(new RaftKvError(code, "no")) : undefined;
-  expect([await findsHarm(), watch.hasKeyConflict]).toEqual([isHarm, false]);
+  expect([await findsHarm(), watch.hasEncryptionKeyConflict]).toEqual([isHarm, false]);
 });
 
 test("an object is closed after its first chunk", async () => {
@@ -65,14 +65,14 @@ test("K7: an agent with another key counts for three listings", async () => {
     operation === "get" ? Promise.reject(new MissingArchiveKeyError("locked")) : undefined;
   for (const hasRival of [true, true, true, false]) {
     await findsHarm();
-    expect(watch.hasKeyConflict).toBe(hasRival);
+    expect(watch.hasEncryptionKeyConflict).toBe(hasRival);
   }
 });
 
 test("K6: a mounted volume is accepted only with the agent's base and history, and must be proven again", async () => {
   const { store, watch, findsHarm } = await watching();
   const list = (base: string, appliedIndex: number) =>
-    watch.list({ clusterId: "a" }, base, { ...LINEAGE, appliedIndex });
+    watch.listOwnFolder({ clusterId: "a" }, base, { ...LINEAGE, appliedIndex });
   store.mount(store.objects);
   expect([await list("another base", 9), await list(BASE, 0)]).toEqual([null, null]);
   expect(await list(BASE, 9)).toMatchObject({ objects: [{ name: BASE }] });
@@ -85,8 +85,9 @@ test("K6: a mounted volume is accepted only with the agent's base and history, a
 test("K6: an empty object of another agent is harm, also among more new objects than are opened", async () => {
   const { raw, store } = memoryArchive();
   const cluster = new SampleCluster(store);
-  const watch = new FolderMonitor(new EnvelopeStore(raw));
-  const findsHarm = async () => watch.detectDamage((await readArchivedHistory(store, "one")).objects);
+  const watch = new ArchiveFolderMonitor(new EnvelopeStore(raw));
+  const findsHarm = async () =>
+    watch.hasAlteredOrUnreadableObject((await readArchivedHistory(store, "one")).objects);
   const upload = (index: number) => cluster.write(put("k", "v")).log(index);
   expect(await findsHarm()).toBe(false);
   await upload(1);

@@ -2,23 +2,23 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { dirname } from "node:path";
 import { generateIdentity } from "age-encryption";
-import type { MemberSource } from "../../../src/backup/agent/sources.ts";
+import type { SourceMember } from "../../../src/backup/agent/sources.ts";
 import {
   listArchivedHistories,
   writeMarker,
-  writeHash,
+  writeStateHash,
 } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import { ArchiveKey, MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
+import { ArchiveEncryptionKey, MissingArchiveKeyError } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { archiveWarnings } from "../../../src/health/archives.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { contents } from "../../engine/storage/sample-log.ts";
-import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
+import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { BackedCluster, IDS } from "./backed-cluster.ts";
 import { makeDirectoryDurably, replaceFile } from "../../../src/engine/storage/fs/durable-files.ts";
-import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import type { RestoreTargetPoint } from "../../../src/backup/archive/choice.ts";
 import { longTest } from "../../long-test.ts";
 
 async function archived(keepMs?: number) {
@@ -52,7 +52,7 @@ async function copyOf(disk: MemoryDisk) {
 async function restored(
   { store }: BackedCluster,
   id: string | null = null,
-  point: ArchivePoint | null = null,
+  point: RestoreTargetPoint | null = null,
 ) {
   await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, id, point);
   return state.replay.machine.get("k0");
@@ -128,7 +128,7 @@ longTest.each(["running", "away"])(
 
 longTest("K5: a history beyond a gap does not pass for the continuation of another one", async () => {
   const { cluster, agent } = await archived();
-  const [older, offsite] = [await Promise.all(cluster.disks.map(copyOf)), new FaultyStore()];
+  const [older, offsite] = [await Promise.all(cluster.disks.map(copyOf)), new FaultyObjectStore()];
   agent.kill();
   await cluster.write(400);
   const second = cluster.startAgent(undefined, undefined, { store: offsite });
@@ -174,7 +174,7 @@ test("K3: a restored copy does not replace a quiet cluster that still runs", asy
     parentIndex: index,
     timeMs: 1,
   });
-  await writeHash(cluster.store, "drill", index + 1, "");
+  await writeStateHash(cluster.store, "drill", index + 1, "");
   await cluster.pass(3500);
   expect(await restored(cluster).catch(String)).toContain("several clusters");
   expect(choiceOf(cluster)).toContain("--from-cluster c.1");
@@ -246,7 +246,7 @@ test.each(["base", "log"])(
 
 longTest("K7: each archive counts by itself, also after a restart, until it is forgotten", async () => {
   const { cluster } = await archived();
-  const bucket = Object.assign(new FaultyStore(), { isDown: true });
+  const bucket = Object.assign(new FaultyObjectStore(), { isDown: true });
   const second = cluster.startAgent(undefined, undefined, { archiveName: "bücket", store: bucket });
   await cluster.pass(1000);
   expect(problemsOf(cluster)).toEqual(["bücket backupFailing"]);
@@ -280,7 +280,10 @@ longTest.each(["cut short", "overwritten with another key"])(
     const cluster = new BackedCluster();
     await cluster.create("c");
     const store = new EnvelopeStore(cluster.store, null, Infinity);
-    const rival = new EnvelopeStore(cluster.store, await ArchiveKey.parse("key", await generateIdentity()));
+    const rival = new EnvelopeStore(
+      cluster.store,
+      await ArchiveEncryptionKey.parse("key", await generateIdentity()),
+    );
     cluster.startAgent(undefined, undefined, { store });
     await cluster.untilArchived();
     await cluster.write(harm === "cut short" ? 2000 : 100);
@@ -341,8 +344,9 @@ longTest("a full archive without a usable base still removes what has expired", 
 });
 
 test("an object tells whether the keys have changed since it was written", async () => {
-  const [raw, a, b] = [new FaultyStore(), await generateIdentity(), await generateIdentity()];
-  const storeOf = async (keys: string) => new EnvelopeStore(raw, await ArchiveKey.parse("key", keys));
+  const [raw, a, b] = [new FaultyObjectStore(), await generateIdentity(), await generateIdentity()];
+  const storeOf = async (keys: string) =>
+    new EnvelopeStore(raw, await ArchiveEncryptionKey.parse("key", keys));
   await (await storeOf(a)).put("x", Buffer.from("x"));
   expect(
     await Promise.all([a, b, `${a}\n${b}`].map(async (keys) => (await storeOf(keys)).hasOtherKeys("x"))),
@@ -361,12 +365,14 @@ longTest.each([
     await cluster.create("c");
     await other.create("other");
     let isStale = false;
-    const named = IDS.map((id): MemberSource => ({
-      isConfigured: true,
+    const named = IDS.map((id): SourceMember => ({
+      isAtConfiguredAddress: true,
       call: (...call) =>
         (isStale && stale.includes(id) ? other : cluster).sourceOf(id, cluster.clock).call(...call),
     }));
-    cluster.startAgent(undefined, undefined, { sources: { all: named, refresh: async () => {} } });
+    cluster.startAgent(undefined, undefined, {
+      sourceMembers: { all: named, discoverMembers: async () => {} },
+    });
     await cluster.untilArchived();
     for (const id of IDS) cluster.kill(id);
     isStale = true;

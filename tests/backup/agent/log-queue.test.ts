@@ -1,8 +1,8 @@
 import { expect, mock, test } from "bun:test";
 import { ConditionVariable } from "../../../src/backup/agent/condition.ts";
-import { drainQueue } from "../../../src/backup/agent/draining.ts";
+import { waitForQueuedUploads } from "../../../src/backup/agent/draining.ts";
 import { FailureLog } from "../../../src/backup/agent/failure-log.ts";
-import { LogQueue } from "../../../src/backup/agent/log-queue.ts";
+import { LogUploadQueue } from "../../../src/backup/agent/log-queue.ts";
 import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";
@@ -16,11 +16,11 @@ function uploading() {
   const time = new VirtualTime();
   const store = new MountedStore();
   const condition = new ConditionVariable(time.clock);
-  const queue = new LogQueue(condition, 400);
-  queue.continueAt(1);
+  const queue = new LogUploadQueue(condition, 400);
+  queue.clearAndRestartAt(1);
   void queue.keepUploading(store, { clusterId: "a" }, new FailureLog(time.clock, time.log, "write"));
   const add = (entry: Entry, revision = entry.index): void =>
-    queue.add({ entries: [entry], endRevision: revision, endTimeMs: secondMs(50) });
+    queue.add({ entries: [entry], revisionAfterLastEntry: revision, timeAfterLastEntryMs: secondMs(50) });
   return { time, store, condition, queue, add };
 }
 
@@ -31,14 +31,19 @@ test("uploads begin one interval apart", async () => {
   await time.pass(50);
   add(writeAt(2));
   add(writeAt(3));
-  expect(queue).toMatchObject({ isUploading: true, nextUploadIndex: 1, uploadedIndex: 0, nextIndex: 4 });
+  expect(queue).toMatchObject({
+    isUploading: true,
+    nextUploadIndex: 1,
+    writesUploadedThroughIndex: 0,
+    nextIndexToRead: 4,
+  });
   await time.pass(440);
   expect(store.summary()).toBe("log 1-1");
   await time.pass(20);
   expect(store.summary()).toBe("log 1-1, log 2-3");
   expect(queue).toMatchObject({
     isUploading: false,
-    uploadedIndex: 3,
+    writesUploadedThroughIndex: 3,
     uploadedBytes: 3 * entryByteLength(writeAt(1)),
   });
 });
@@ -47,14 +52,14 @@ test("entries that are no writes wait for a flush, or until they take 2 MiB", as
   const { time, store, queue, add } = uploading();
   add(noopAt(1));
   await time.pass(1000);
-  expect([store.summary(), queue.uploadedIndex]).toEqual(["", 1]);
-  queue.flushThrough(1);
+  expect([store.summary(), queue.writesUploadedThroughIndex]).toEqual(["", 1]);
+  queue.requestUploadThrough(1);
   await time.pass(1);
   expect(store.summary()).toBe("log 1-1");
   queue.add({
     entries: Array.from({ length: 11_000 }, (_, at) => noopAt(at + 2)),
-    endRevision: 1,
-    endTimeMs: 0,
+    revisionAfterLastEntry: 1,
+    timeAfterLastEntryMs: 0,
   });
   await time.pass(500);
   expect(store.summary()).toBe("log 1-1, log 2-11001");
@@ -88,11 +93,11 @@ test("an upload that was overtaken by a new beginning removes none of its entrie
   store.beforeCall = () => pause(time.clock, 100);
   add(writeAt(1));
   await time.pass(50);
-  queue.continueAt(7);
+  queue.clearAndRestartAt(7);
   add(writeAt(7));
   await time.pass(1000);
   add(writeAt(8));
-  queue.continueAt(0);
+  queue.clearAndRestartAt(0);
   await time.pass(1000);
   expect(store.summary()).toBe("log 1-1, log 7-7");
 });
@@ -121,50 +126,50 @@ test("failed uploads back off, and are logged once a minute and when they end", 
 test("only a second failure in a row is a cause, and a bug is thrown", () => {
   const { clock, log } = new VirtualTime();
   const failures = new FailureLog(clock, log, "write");
-  failures.recordFailure(new RaftKvError("io", "first"));
-  expect(failures.cause).toBeNull();
-  failures.recordFailure(new RaftKvError("io", "second"));
-  expect(failures.cause).toBe("second");
-  expect(() => failures.recordFailure(new TypeError("a bug"))).toThrow("a bug");
+  failures.recordAndGetBackoffMs(new RaftKvError("io", "first"));
+  expect(failures.repeatedFailureMessage).toBeNull();
+  failures.recordAndGetBackoffMs(new RaftKvError("io", "second"));
+  expect(failures.repeatedFailureMessage).toBe("second");
+  expect(() => failures.recordAndGetBackoffMs(new TypeError("a bug"))).toThrow("a bug");
 });
 
 test("a drain uploads at once, but not for a base that never came", async () => {
   const { time, store, queue, condition, add } = uploading();
   const checks = {
     log: time.log,
-    checkIntervalMs: 1000,
+    volumeCheckIntervalMs: 1000,
     volumeHasBase: async () => true,
-    clusterStillHasLog: async () => true,
+    clusterHasQueuedEntries: async () => true,
   };
   add(writeAt(1));
   await time.pass(1);
   store.beforeCall = () => pause(time.clock, 10);
   add(writeAt(2));
-  expect(await time.outcomeOf(drainQueue(queue, condition, checks), 20)).toBeUndefined();
+  expect(await time.outcomeOf(waitForQueuedUploads(queue, condition, checks), 20)).toBeUndefined();
   expect(store.summary()).toBe("log 1-1, log 2-2");
   queue.awaitsBase = true;
   add(writeAt(3));
-  expect(await time.outcomeOf(drainQueue(queue, condition, checks))).toBeUndefined();
+  expect(await time.outcomeOf(waitForQueuedUploads(queue, condition, checks))).toBeUndefined();
   await time.pass(1000);
   expect([store.summary(), time.lines]).toEqual(["log 1-1, log 2-2", []]);
 });
 
 test.each([
   ["volumeHasBase", "log 1-1"],
-  ["clusterStillHasLog", ""],
+  ["clusterHasQueuedEntries", ""],
 ] as const)(
   "K6: a drain without its volume says so once, and keeps the writes until %s",
   async (remedy, stored) => {
     const { time, store, queue, condition, add } = uploading();
     const checks = {
       log: time.log,
-      checkIntervalMs: 1000,
+      volumeCheckIntervalMs: 1000,
       volumeHasBase: async () => false,
-      clusterStillHasLog: async () => false,
+      clusterHasQueuedEntries: async () => false,
     };
-    queue.awaitsVolume = true;
+    queue.awaitsVolumeRemount = true;
     add(writeAt(1));
-    const drained = drainQueue(queue, condition, checks);
+    const drained = waitForQueuedUploads(queue, condition, checks);
     await time.pass(1500);
     checks.volumeHasBase = () => Promise.reject(new RaftKvError("io", "unreadable"));
     expect(await time.outcomeOf(drained, 2000)).toBe("pending");
@@ -182,7 +187,7 @@ test("a wait that has ended leaves no timer and no waiter", async () => {
   condition.notifyAll();
   expect(await time.outcomeOf(waiting)).toBe(true);
   holds.mockClear();
-  condition.end();
+  condition.close();
   await time.pass(200);
   expect(holds).not.toHaveBeenCalled();
   expect(await time.outcomeOf(condition.until(() => false))).toBe(false);

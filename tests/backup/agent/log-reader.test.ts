@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { ConditionVariable } from "../../../src/backup/agent/condition.ts";
 import { FailureLog } from "../../../src/backup/agent/failure-log.ts";
-import { LogQueue } from "../../../src/backup/agent/log-queue.ts";
+import { LogUploadQueue } from "../../../src/backup/agent/log-queue.ts";
 import { LogReader } from "../../../src/backup/agent/log-reader.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { ScriptedMember, writeAt } from "./scripted-member.ts";
@@ -12,11 +12,11 @@ function reading(prepare: (first: ScriptedMember, second: ScriptedMember) => unk
   const first = new ScriptedMember(time.clock);
   const second = new ScriptedMember(time.clock, first.entries);
   const condition = new ConditionVariable(time.clock);
-  const queue = new LogQueue(condition, 400);
+  const queue = new LogUploadQueue(condition, 400);
   const all = [first, second];
   const reader = new LogReader(
     condition,
-    { all, refresh: async () => {} },
+    { all, discoverMembers: async () => {} },
     queue,
     "a",
     new FailureLog(time.clock, time.log, "read"),
@@ -33,9 +33,9 @@ test.each([true, false])(
       Object.assign(first, { maxEntries: 1, reply: { isCurrent } }),
     );
     await time.pass(1.5);
-    expect([queue.nextIndex, reader.caughtUpAtMs]).toEqual([3, -Infinity]);
+    expect([queue.nextIndexToRead, reader.caughtUpAtMs]).toEqual([3, -Infinity]);
     await time.pass(1);
-    expect([queue.nextIndex, reader.caughtUpAtMs]).toEqual([4, isCurrent ? 60_001 : -Infinity]);
+    expect([queue.nextIndexToRead, reader.caughtUpAtMs]).toEqual([4, isCurrent ? 60_001 : -Infinity]);
   },
 );
 
@@ -46,7 +46,7 @@ test("a good follower is polled every 50 ms, and every 200 ms while no entry is 
   reader.continueAt(0, 0);
   const { caughtUpAtMs } = reader;
   await time.pass(1000);
-  expect([first.calls.length, queue.nextIndex, reader.caughtUpAtMs]).toEqual([5, 0, caughtUpAtMs]);
+  expect([first.calls.length, queue.nextIndexToRead, reader.caughtUpAtMs]).toEqual([5, 0, caughtUpAtMs]);
 });
 
 test.each<[string, (member: ScriptedMember) => unknown]>([
@@ -61,8 +61,12 @@ test.each<[string, (member: ScriptedMember) => unknown]>([
   await time.pass(500);
   expect(reader.source).toBe(second);
   await time.pass(4000);
-  expect([queue.nextIndex, first.calls.length, time.lines]).toEqual([4, 1, []]);
-  expect(reader).toMatchObject({ successor: null, isNextEntryCompacted: false, isReadingFromLeader: false });
+  expect([queue.nextIndexToRead, first.calls.length, time.lines]).toEqual([4, 1, []]);
+  expect(reader).toMatchObject({
+    successorClusterId: null,
+    isNextEntryCompacted: false,
+    isReadingFromLeader: false,
+  });
 });
 
 test("a member that was removed is left", async () => {
@@ -124,7 +128,7 @@ test("a full queue leaves the log at the members", async () => {
   Object.defineProperty(queue, "hasCapacity", { value: false });
   first.write("4");
   await time.pass(200);
-  expect([queue.nextIndex, first.calls.length]).toEqual([4, 5]);
+  expect([queue.nextIndexToRead, first.calls.length]).toEqual([4, 5]);
 });
 
 test.each([
@@ -133,14 +137,14 @@ test.each([
   [true, false, null],
 ])(
   "another cluster (at a given address: %p, with a leader: %p) makes the successor %p after half a second",
-  async (isConfigured, isCurrent, successor) => {
+  async (isAtConfiguredAddress, isCurrent, successor) => {
     const { time, reader, running } = reading((first, second) => {
-      Object.assign(first, { isConfigured, reply: { clusterId: "b", isCurrent } });
+      Object.assign(first, { isAtConfiguredAddress, reply: { clusterId: "b", isCurrent } });
       second.fail();
     });
     expect(await time.outcomeOf(running, 450)).toBe("pending");
     expect(await time.outcomeOf(running, 300)).toBe(successor === null ? "pending" : undefined);
-    expect(reader.successor).toBe(successor);
+    expect(reader.successorClusterId).toBe(successor);
   },
 );
 
@@ -150,7 +154,7 @@ test("another cluster is no successor before the other members were asked", asyn
   first.reply = { clusterId: "b" };
   time.clock.block(1_000_000);
   await time.pass(500);
-  expect(reader.successor).toBeNull();
+  expect(reader.successorClusterId).toBeNull();
 });
 
 const OTHER_LOG = [writeAt(1, "other"), writeAt(2), writeAt(3), writeAt(4)];
@@ -163,15 +167,18 @@ test.each([
 ])("K5: nothing is read from members with %s", async (_, entries, isCurrent, successor) => {
   const { time, all, reader, queue } = reading();
   await time.pass(10);
-  expect(await time.outcomeOf(reader.clusterStillHasLog(), 10)).toBe(true);
+  expect(await time.outcomeOf(reader.clusterHasQueuedEntries(), 10)).toBe(true);
   for (const member of all) Object.assign(member, { entries, reply: { isCurrent } });
   await time.pass(200);
   expect(reader).toMatchObject({
-    successor: successor,
+    successorClusterId: successor,
     hasChecksumMismatch: false,
     lineage: { appliedIndex: 3 },
   });
-  expect([queue.nextIndex, await time.outcomeOf(reader.clusterStillHasLog(), 10)]).toEqual([4, false]);
+  expect([queue.nextIndexToRead, await time.outcomeOf(reader.clusterHasQueuedEntries(), 10)]).toEqual([
+    4,
+    false,
+  ]);
 });
 
 test("K5: the running checksum refutes other entries between two waypoints", async () => {
@@ -179,8 +186,11 @@ test("K5: the running checksum refutes other entries between two waypoints", asy
   await time.pass(10);
   first.entries.splice(2, 1, writeAt(3, "other"), writeAt(4));
   await time.pass(100);
-  expect(reader).toMatchObject({ successor: "a", hasChecksumMismatch: true });
-  expect([queue.nextIndex, await time.outcomeOf(reader.clusterStillHasLog(), 10)]).toEqual([4, false]);
+  expect(reader).toMatchObject({ successorClusterId: "a", hasChecksumMismatch: true });
+  expect([queue.nextIndexToRead, await time.outcomeOf(reader.clusterHasQueuedEntries(), 10)]).toEqual([
+    4,
+    false,
+  ]);
 });
 
 test("K5: a batch has the checksum and the waypoint of its last entry, also if the member does not send that checksum", async () => {

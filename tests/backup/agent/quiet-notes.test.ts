@@ -1,8 +1,12 @@
 import { expect, mock, test } from "bun:test";
-import { readArchivedHistory, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import {
+  readArchivedHistory,
+  writeLogObject,
+  writeMarker,
+} from "../../../src/backup/archive/archive-objects.ts";
 import { waitUntilArchiveCoversTime, knownIdleUntilMs } from "../../../src/backup/archive/quiet-time.ts";
 import { supersededIdleMarkers } from "../../../src/backup/maintenance/expiry.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { longTest } from "../../long-test.ts";
@@ -38,7 +42,7 @@ test.each<[string, boolean, (backup: ScriptedBackup) => unknown]>([
     true,
     ({ member, store }) => {
       member.elect();
-      return writeLog(store, {
+      return writeLogObject(store, {
         clusterId: "a",
         entries: [noopAt(5)],
         revision: 4,
@@ -127,7 +131,7 @@ test("K3: a restore of the present waits for the next note, but not for an agent
 
 test("K4: a note from the future does not replace the newest usable one", () => {
   const [history] = historiesOf(quietName(3, 10), quietName(3, 20), quietName(3, 90));
-  expect(supersededIdleMarkers(defined(history, "it has notes"), secondMs(30))).toMatchObject([
+  expect(supersededIdleMarkers(requireDefined(history, "it has notes"), secondMs(30))).toMatchObject([
     quietName(3, 10),
   ]);
 });

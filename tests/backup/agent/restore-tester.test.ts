@@ -23,8 +23,8 @@ function proving(durationMs: number) {
     condition,
   );
   void prover.run({
-    waitForTestableBase: async () => (condition.hasEnded() ? null : "base"),
-    replaceBase: () => void bases.push(second()),
+    waitForTestableBase: async () => (condition.isClosed() ? null : "base"),
+    requestNewBase: () => void bases.push(second()),
   });
   return { time, condition, prover, verdict, proofs, bases };
 }
@@ -96,7 +96,7 @@ test("K7: a proof that hangs is overdue half an hour after its period and the re
 test("a proof that fails because the agent ends is not logged", async () => {
   const { time, condition, verdict } = proving(1000);
   verdict.mockImplementation(() => Promise.reject(new RaftKvError("unavailable", "killed")));
-  condition.end();
+  condition.close();
   await time.pass(2000);
   expect(time.lines).toEqual([]);
 });

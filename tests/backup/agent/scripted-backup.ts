@@ -3,13 +3,13 @@ import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import { parseObjectName } from "../../../src/backup/archive/layout.ts";
 import { ArchiveVolumeChangedError } from "../../../src/backup/objects/object-store.ts";
 import { pause } from "../../../src/base/clock.ts";
-import { FaultyStore, type StoredObjects } from "../../../src/sim/backup/faulty-store.ts";
+import { FaultyObjectStore, type StoredObjects } from "../../../src/sim/backup/faulty-store.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { secondMs } from "../archive/sample-names.ts";
 import { ScriptedMember } from "./scripted-member.ts";
 
 /** An archive whose volume can be exchanged. */
-export class MountedStore extends FaultyStore {
+export class MountedStore extends FaultyObjectStore {
   #isAccepted = true;
 
   /** Returns the former volume. */
@@ -24,13 +24,13 @@ export class MountedStore extends FaultyStore {
     this.#isAccepted = true;
   }
 
-  override list(prefix: string): ReturnType<FaultyStore["list"]> {
+  override list(prefix: string): ReturnType<FaultyObjectStore["list"]> {
     return this.#isAccepted || prefix === ""
       ? super.list(prefix)
       : Promise.reject(new ArchiveVolumeChangedError(this));
   }
 
-  override put(...args: Parameters<FaultyStore["put"]>): Promise<void> {
+  override put(...args: Parameters<FaultyObjectStore["put"]>): Promise<void> {
     return this.#isAccepted ? super.put(...args) : Promise.reject(new ArchiveVolumeChangedError(this));
   }
 
@@ -76,7 +76,7 @@ export class ScriptedBackup extends VirtualTime {
       store,
       clock,
       log,
-      sources: { all: this.members, refresh: async () => void (this.refreshes += 1) },
+      sourceMembers: { all: this.members, discoverMembers: async () => void (this.refreshes += 1) },
       archiveName: "archive",
       agentId: "agent",
       wallMs: () => secondMs(1) + clock.nowMs(),

@@ -1,5 +1,5 @@
 import { crc32 } from "node:zlib";
-import type { MemberSource } from "../../../src/backup/agent/sources.ts";
+import type { SourceMember } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { LineageRecorder, type Lineage } from "../../../src/engine/kv/state/lineage.ts";
@@ -30,8 +30,8 @@ export function noopAt(index: number): Entry {
 }
 
 /** The service Backup of a member whose log and condition a test sets. Entry N has the revision N. */
-export class ScriptedMember implements MemberSource {
-  isConfigured = true;
+export class ScriptedMember implements SourceMember {
+  isAtConfiguredAddress = true;
   /** Members of one cluster share this array. */
   entries: Entry[];
   /** Earlier entries are gone. */
@@ -109,7 +109,7 @@ export class ScriptedMember implements MemberSource {
       };
     this.reports.push(request);
     return {};
-  }) as MemberSource["call"];
+  }) as SourceMember["call"];
 
   #stateAt(index: number) {
     const { checksum: runningChecksum, samples } = this.lineageAt(index);

@@ -71,12 +71,15 @@ longTest.each(Array.from({ length: SEEDS }, (_, seed) => seed))("seed %d", async
 
   const reading = { store: cluster.store, scratchDirectory: tmpdir() };
   const catalogue = await cluster.catalogue();
-  const { problems, hashMatchCount, lastRestoredState } = await verifyArchivedHistory(reading, catalogue);
+  const { problems, hashVerifiedStateCount, lastRestoredState } = await verifyArchivedHistory(
+    reading,
+    catalogue,
+  );
   expect({ problems, revision: lastRestoredState?.revision }).toEqual({
     problems: [],
     revision: cluster.member().machine.revision,
   });
-  expect(hashMatchCount).toBeGreaterThan(0);
+  expect(hashVerifiedStateCount).toBeGreaterThan(0);
   // Members forget the log that they keep when they are killed. Then the agent must have reported the gap.
   if (catalogue.spans.length > 1) expect(cluster.lines.join()).toContain("the archive has a gap");
   const covered = [...states.keys()].filter((revision) =>

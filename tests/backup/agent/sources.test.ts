@@ -1,10 +1,10 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
-import { RemoteSources, type AgentLoginOptions } from "../../../src/backup/agent/sources.ts";
+import { RemoteSourceMembers, type AgentLoginOptions } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { DirectTransport } from "../../../src/client-core/direct.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { SingleAttemptTransport } from "../../../src/client-core/direct.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { errorOfStatus } from "../../../src/net/rpc-client.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
@@ -14,7 +14,9 @@ afterEach(() => mock.restore());
 function setUp() {
   const clusters: Record<string, readonly number[]> = { ours: [1, 2] };
   const called: number[] = [];
-  spyOn(DirectTransport.prototype, "send").mockImplementation(async function (this: DirectTransport) {
+  spyOn(SingleAttemptTransport.prototype, "send").mockImplementation(async function (
+    this: SingleAttemptTransport,
+  ) {
     const port = Number(this.address.split(":")[1]);
     called.push(port);
     const [clusterId, ports] = Object.entries(clusters).find(([, each]) => each.includes(port)) ?? [];
@@ -22,7 +24,7 @@ function setUp() {
     const clientUrls = ports.filter((each) => each !== port).map((each) => `http://127.0.0.1:${each}`);
     return { memberId: port, clusterId, clientUrls, isCurrent: true } as never;
   });
-  const sources = new RemoteSources(["127.0.0.1:1"], PLAIN_DIALER, null);
+  const sources = new RemoteSourceMembers(["127.0.0.1:1"], ANONYMOUS_PLAINTEXT_DIALER, null);
   const read = async (clusterId = "ours"): Promise<number[]> => {
     called.length = 0;
     await Promise.allSettled(sources.all.map((source) => source.call("ReadLog", { clusterId }, 1)));
@@ -30,7 +32,7 @@ function setUp() {
   };
   const after = async (change: typeof clusters): Promise<number[]> => {
     Object.assign(clusters, change);
-    await sources.refresh();
+    await sources.discoverMembers();
     return read();
   };
   return { clusters, sources, read, after };
@@ -59,7 +61,7 @@ test("another cluster at a former address does not lead the agent away", async (
   expect(await after({ ours: [3], foreign: [2, 8] })).toEqual([1, 3]);
   expect(await after({ next: [1, 9] })).toEqual([1, 3, 9]);
   await read("next");
-  await sources.refresh();
+  await sources.discoverMembers();
   expect(await read("next")).toEqual([1, 9]);
 });
 
@@ -68,19 +70,21 @@ function scripted(
   answer: (method: string, address: string) => object,
   user: AgentLoginOptions | null = null,
 ) {
-  const open = new Set<DirectTransport>();
-  const call = spyOn(DirectTransport.prototype, "send").mockImplementation(async function (
-    this: DirectTransport,
+  const open = new Set<SingleAttemptTransport>();
+  const call = spyOn(SingleAttemptTransport.prototype, "send").mockImplementation(async function (
+    this: SingleAttemptTransport,
     { path }: { path: string },
   ) {
     open.add(this);
     return { clusterId: "ours", clientUrls: [], ...answer(path.replace(/.*\//, ""), this.address) } as never;
   });
-  spyOn(DirectTransport.prototype, "close").mockImplementation(function (this: DirectTransport) {
+  spyOn(SingleAttemptTransport.prototype, "close").mockImplementation(function (
+    this: SingleAttemptTransport,
+  ) {
     open.delete(this);
   });
-  const sources = new RemoteSources(["127.0.0.1:1"], PLAIN_DIALER, user);
-  return { sources, call, open, first: () => defined(sources.all[0], "there is a source") };
+  const sources = new RemoteSourceMembers(["127.0.0.1:1"], ANONYMOUS_PLAINTEXT_DIALER, user);
+  return { sources, call, open, first: () => requireDefined(sources.all[0], "there is a source") };
 }
 
 test("a frontend gives a source for each member, and passes a report to all of them", async () => {
@@ -88,12 +92,12 @@ test("a frontend gives a source for each member, and passes a report to all of t
     members: [{ id: 4 }, { id: 5 }],
     clientUrls: ["http://127.0.0.1:2"],
   }));
-  await sources.refresh();
+  await sources.discoverMembers();
   call.mockClear();
   for (const source of sources.all) await source.call("ReadLog", {}, 1);
   await first().call("ReportArchived", {}, 1);
   expect(call.mock.calls.map((each) => each[1] as object)).toEqual([{ to: 4 }, { to: 5 }, {}]);
-  expect(sources.all).toMatchObject([{ isConfigured: true }, { isConfigured: true }]);
+  expect(sources.all).toMatchObject([{ isAtConfiguredAddress: true }, { isAtConfiguredAddress: true }]);
 });
 
 test("a member is added at once, and is dropped with its connection only on the word of one that has a leader", async () => {
@@ -101,14 +105,14 @@ test("a member is added at once, and is dropped with its connection only on the 
   const { sources, first, open } = scripted((_, address) =>
     address.endsWith(":1") ? reply : { clusterId: "other" },
   );
-  await sources.refresh();
+  await sources.discoverMembers();
   reply.clientUrls = ["http://127.0.0.1:4"];
   await first().call("ReadLog", {}, 1);
-  expect(sources.all.map(({ isConfigured }) => isConfigured)).toEqual([true, false, false]);
-  await sources.refresh();
+  expect(sources.all.map(({ isAtConfiguredAddress }) => isAtConfiguredAddress)).toEqual([true, false, false]);
+  await sources.discoverMembers();
   expect([sources.all.length, open.size]).toEqual([3, 3]);
   reply.isCurrent = true;
-  await sources.refresh();
+  await sources.discoverMembers();
   expect([sources.all.length, open.size]).toEqual([2, 2]);
   sources.close();
   expect(open).toBeEmpty();
@@ -153,7 +157,7 @@ test("a member that is cut off takes no token from the others", async () => {
     if (method === "ReadLog" && !isLoggedIn) throw NEEDS_ROOT;
     return { token: "t", memberId: 0, clientUrls: ["http://127.0.0.1:2"] };
   }, ROOT);
-  await sources.refresh();
+  await sources.discoverMembers();
   await expect(sources.all[1]?.call("ReadLog", {}, 1)).rejects.toThrow("cannot log in");
   await first().call("ReadLog", {}, 1);
   expect(call.mock.lastCall?.[2].metadata).toEqual([["token", "t"]]);
@@ -184,11 +188,11 @@ test("without a login, a refused call fails at once", async () => {
 test("N2: a connection is replaced when its name has come to lead to another cluster", async () => {
   let named = "ours";
   const { sources } = scripted((method) => (method === "Status" ? { memberId: 0, clusterId: named } : {}));
-  const closed = spyOn(DirectTransport.prototype, "close");
-  await sources.refresh();
-  await sources.refresh();
+  const closed = spyOn(SingleAttemptTransport.prototype, "close");
+  await sources.discoverMembers();
+  await sources.discoverMembers();
   expect(closed).toHaveBeenCalledTimes(2);
   named = "next";
-  await sources.refresh();
+  await sources.discoverMembers();
   expect(closed).toHaveBeenCalledTimes(4);
 });

@@ -5,11 +5,11 @@ import { ArchiveHistorySource } from "../../../src/backup/archive/archive-histor
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import { readBackupAndBumpRevision } from "../../../src/backup/backup-file.ts";
 import { inspectLog } from "../../../src/backup/inspection.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { isHistoryOfCluster } from "../../../src/cli/commands/keys/undo-source.ts";
-import { encodeVersionItem } from "../../../src/engine/kv/standby/items.ts";
+import { encodeCopiedKeyVersion } from "../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
 import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { put } from "../../engine/node/node-cluster.ts";
@@ -22,7 +22,7 @@ const range = { start: "", end: null };
 const puts = (history: string, ...revisions: number[]) => ({
   items: Buffer.concat(
     revisions.map((at) =>
-      encodeVersionItem(
+      encodeCopiedKeyVersion(
         encodeMessage([
           [1, "k"],
           [2, 2],
@@ -204,7 +204,7 @@ test("a snapshot from before the first load is not restored", async () => {
   await step(cluster, { action: "claim" });
   const { maintenance } = cluster.member().node;
   await cluster.finish(maintenance.takeSnapshot());
-  const source = defined(await maintenance.openSnapshot(), "there is a snapshot");
+  const source = requireDefined(await maintenance.openSnapshot(), "there is a snapshot");
   const fs = new MemoryDisk().mount();
   await fs.writeFile("backup", await source.read(0, source.info.totalBytes));
   await expect(readBackupAndBumpRevision(fs, "backup", 0)).rejects.toThrow("had not loaded");
@@ -215,7 +215,7 @@ test("an inspection shows the versions of a step, and hides its users", async ()
   await cluster.create("c");
   await step(cluster, { ...puts("a", 2), users: "hashes" });
   await step(cluster, { items: Buffer.from([24, 1]) });
-  const fs = defined(cluster.disks[0], "there is a disk").mount();
+  const fs = requireDefined(cluster.disks[0], "there is a disk").mount();
   const { entries } = await inspectLog(fs, "state/server_0/log-0000000000000001.bin");
   expect(entries.slice(-2).map(({ command }) => command)).toMatchObject([
     { step: { items: [{ key: "k", value: "a2", modRevision: 2 }], users: "(hidden)" } },

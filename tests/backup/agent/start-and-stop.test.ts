@@ -17,7 +17,7 @@ test.each([
 test("an agent waits for a leader at its own addresses, and warns after three seconds", async () => {
   const backup = new ScriptedBackup();
   backup.member.reply = { isCurrent: false };
-  backup.members.push(Object.assign(new ScriptedMember(backup.clock), { isConfigured: false }));
+  backup.members.push(Object.assign(new ScriptedMember(backup.clock), { isAtConfiguredAddress: false }));
   const { agent, running } = backup.start();
   await backup.pass(2900);
   expect([backup.lines, backup.member.calls.length]).toEqual([[], 15]);

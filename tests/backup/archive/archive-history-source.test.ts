@@ -4,7 +4,7 @@ import { readArchivedHistory } from "../../../src/backup/archive/archive-objects
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import type { HistoryChange, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
-import { singleKey } from "../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { FULL_KEY_RANGE } from "../../../src/engine/kv/store/revision-store.ts";
 import {
   alter,
@@ -51,7 +51,7 @@ test("changes continue across compactions and bases, each once, with its stamp a
   const { store } = memoryArchive();
   await compacting(store);
   await using past = await open(store);
-  const query = { range: singleKey("k"), withValues: true, withPrevious: true };
+  const query = { range: singleKeyRange("k"), withValues: true, withPrevious: true };
   const changes = await changesOf(past, query);
   expect(changes.map(({ previous, value }) => `${previous?.value ?? ""}>${value}`).join(" ")).toBe(
     ">2 2>3 3>4 4>5 5>6 6>7 7>8 8>9 9>10",

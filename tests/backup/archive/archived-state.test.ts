@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { listArchivedHistories, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import type { RestoreTargetPoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { Random } from "../../../src/base/random.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
@@ -12,10 +12,14 @@ import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
 import { longTest } from "../../long-test.ts";
 import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
 
-const revision = (at: number): ArchivePoint => ({ kind: "revision", revision: at });
-const second = (at: number): ArchivePoint => ({ kind: "time", timeMs: START_MS + 1000 * at });
+const revision = (at: number): RestoreTargetPoint => ({ kind: "revision", revision: at });
+const second = (at: number): RestoreTargetPoint => ({ kind: "time", timeMs: START_MS + 1000 * at });
 
-async function restored(store: ObjectStore, point: ArchivePoint | null, clusterId: string | null = null) {
+async function restored(
+  store: ObjectStore,
+  point: RestoreTargetPoint | null,
+  clusterId: string | null = null,
+) {
   await using state = await openArchivedState({ store, scratchDirectory: tmpdir() }, clusterId, point);
   const { replay, warnings } = state;
   return {
@@ -178,7 +182,7 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
   const successor = new SampleCluster(store, "two/2");
   await successor.write(put("k1", "v1"), put("k2", "v2")).base();
   await successor.idle(18_000).write(put("a", "1"), put("b", "2")).log(3);
-  const clusterOf = async (point: ArchivePoint | null): Promise<string> =>
+  const clusterOf = async (point: RestoreTargetPoint | null): Promise<string> =>
     (await restored(store, point)).clusterId;
   const points = [second(1), second(5), revision(9), second(21), second(22), null];
   await expect(clusterOf(null)).rejects.toThrow("several clusters");

@@ -7,7 +7,7 @@ import {
 } from "../../../src/backup/archive/ancestry.ts";
 import {
   buildArchiveCatalogue,
-  newestBaseAndLogBytes,
+  sizesOfNewestBaseAndLaterLog,
   type RestorableSpan,
 } from "../../../src/backup/archive/catalogue.ts";
 import {
@@ -17,19 +17,19 @@ import {
   spanCoversRestorePoint,
   lastSpanStartingBefore,
   earliestRestorableTimeMs,
-  type ArchivePoint,
+  type RestoreTargetPoint,
 } from "../../../src/backup/archive/choice.ts";
 import {
   restorePointArgument,
-  coverageText,
+  describeRestorableSpans,
   archivePositionText,
   missingObjectsText,
 } from "../../../src/backup/archive/coverage-text.ts";
 import {
   formatObjectName,
   parseObjectName,
-  lineageField,
-  type ObjectName,
+  lineageFieldForObjectName,
+  type ParsedObjectName,
 } from "../../../src/backup/archive/layout.ts";
 import {
   hasClockJumps,
@@ -38,8 +38,8 @@ import {
   logDurationSinceBaseMs,
   objectTimestamps,
 } from "../../../src/backup/archive/times.ts";
-import { defined } from "../../../src/base/assert.ts";
-import { SEVERED_LINEAGE_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
+import { NEVER_MATCHING_LINEAGE_CHECKSUM } from "../../../src/engine/kv/state/lineage.ts";
 import {
   atSecond,
   atWaypoint,
@@ -53,12 +53,12 @@ import {
   secondMs,
 } from "./sample-names.ts";
 
-const spanOf = (...names: readonly ObjectName[]): RestorableSpan =>
-  defined(historyOf(...names).spans[0], "there is a base");
-const revision = (at: number): ArchivePoint => ({ kind: "revision", revision: at });
-const entry = (index: number): ArchivePoint => ({ kind: "entry", index });
+const spanOf = (...names: readonly ParsedObjectName[]): RestorableSpan =>
+  requireDefined(historyOf(...names).spans[0], "there is a base");
+const revision = (at: number): RestoreTargetPoint => ({ kind: "revision", revision: at });
+const entry = (index: number): RestoreTargetPoint => ({ kind: "entry", index });
 
-test.each<[string, ObjectName]>([
+test.each<[string, ParsedObjectName]>([
   ["a/base/0000000000000003-3-7-0.v1", baseName(3, { timeMs: 7 })],
   [
     "a_002f.2/base/0000000000000003-3-7-0-1-1-9.v2",
@@ -76,10 +76,10 @@ test("names with impossible numbers are ignored, and half a lineage is none", ()
   expect(
     historiesOf(logName(4, 3), baseName(3, { trace: { keys: 1, checksum: 2 ** 32, waypoint: 1 } })),
   ).toEqual([]);
-  expect([lineageField(1, 0, 1), lineageField(1, 1, 0)]).toEqual([{}, {}]);
+  expect([lineageFieldForObjectName(1, 0, 1), lineageFieldForObjectName(1, 1, 0)]).toEqual([{}, {}]);
 });
 
-test.each<[string, ObjectName[], number[][], (number[] | null)[]]>([
+test.each<[string, ParsedObjectName[], number[][], (number[] | null)[]]>([
   [
     "overlapping logs",
     [baseName(2), logName(1, 9), logName(4, 5), logName(10, 10), baseName(10)],
@@ -129,7 +129,7 @@ test("a span has only later logs, and ends with the last known revision and time
     3,
     { index: 51, revision: 50, timeMs: secondMs(50), mayBeLater: true },
   ]);
-  expect([newestBaseAndLogBytes(span), historyOf(...names).bytes]).toEqual([
+  expect([sizesOfNewestBaseAndLaterLog(span), historyOf(...names).bytes]).toEqual([
     { baseBytes: 10, logBytes: 20 },
     60,
   ]);
@@ -173,11 +173,11 @@ test("messages name points, spans, keys and what is missing", () => {
     logName(3, 4, atWaypoint(1, 7)),
     logName(6, 6, atWaypoint(1, 9)),
   );
-  expect(coverageText(history)).toBe(
+  expect(describeRestorableSpans(history)).toBe(
     "cluster a has revision 2 to 2026-03-01T14:00:04.000Z (revision 4), with 7 keys at its end, and a gap after that",
   );
   expect(history.gaps).toMatchObject([{ stranded: [{ index: 6 }] }]);
-  expect(coverageText(historyOf(originName(1, 1, { branch: 2 })))).toBe("cluster b.2 has no base");
+  expect(describeRestorableSpans(historyOf(originName(1, 1, { branch: 2 })))).toBe("cluster b.2 has no base");
   expect(historyOf(logName(3, 4)).gaps.map((gap) => missingObjectsText("a", gap))[0]).toStartWith(
     "no base in a/base/ comes before a/log/",
   );
@@ -195,7 +195,7 @@ test.each([
   ["a time", atSecond, 5],
 ])("K1: %s finds its span and its base", (_, pointAt, baseOfFive) => {
   const history = historyOf(baseName(2), logName(3, 8), baseName(5), logName(10, 12), baseName(12));
-  const span = defined(history.spans[0], "there is a base");
+  const span = requireDefined(history.spans[0], "there is a base");
   expect([1, 2, 11, 12].map((at) => lastSpanStartingBefore(history, pointAt(at))?.first.index)).toEqual([
     undefined,
     2,
@@ -261,13 +261,13 @@ test("H7: names show a step back of the clocks", () => {
 const MEMBER = {
   appliedIndex: 20,
   waypoints: [
-    { index: 3, checksum: SEVERED_LINEAGE_CHECKSUM },
+    { index: 3, checksum: NEVER_MATCHING_LINEAGE_CHECKSUM },
     { index: 5, checksum: 50 },
     { index: 10, checksum: 100 },
   ],
 };
 
-test.each<[string, ObjectName, string, number]>([
+test.each<[string, ParsedObjectName, string, number]>([
   ["its last entry", baseName(20, atWaypoint(100)), "own", 20],
   ["a later entry", baseName(22, atWaypoint(100)), "foreign", 20],
   ["a longer term", baseName(12, atWaypoint(50)), "foreign", 9],

@@ -3,9 +3,9 @@ import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts"
 import {
   candidateHistories,
   chooseHistoryToRestore,
-  type ArchivePoint,
+  type RestoreTargetPoint,
 } from "../../../src/backup/archive/choice.ts";
-import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
+import { formatObjectName, type ParsedObjectName } from "../../../src/backup/archive/layout.ts";
 import { START_MS } from "./sample-archive.ts";
 import { historyId } from "../../../src/backup/archive/coverage-text.ts";
 import { describeError } from "../../../src/base/errors.ts";
@@ -29,7 +29,7 @@ const origin = (parent: string, index: number, parentIndex: number) =>
 const time = (second: number) => ({ kind: "time", timeMs: ms(second) }) as const;
 
 /** "a" has an entry in each of 20 seconds, and "b" was restored from its fifth. */
-test.each<[string, ObjectName[], ArchivePoint | null, string]>([
+test.each<[string, ParsedObjectName[], RestoreTargetPoint | null, string]>([
   [
     "a time before an election's log",
     [base("b", 6, 5), log("b", 7, 7, 0, 5), log("b", 8, 8, 40, 40)],
@@ -112,12 +112,16 @@ test("K3: an undo takes no time at which only another cluster was writing", () =
 const PARENT = [base("a", 2, 2), log("a", 3, 20, 3, 20)];
 const RESTORED = [origin("a", 5, 20), base("b", 6, 30), log("b", 7, 9, 32, 40)];
 const revision = (at: number) => ({ kind: "revision", revision: at }) as const;
-const asSecondHistory = (names: readonly ObjectName[]) =>
+const asSecondHistory = (names: readonly ParsedObjectName[]) =>
   names.map((each) => Object.assign({}, each, { clusterId: "a", branch: 2 }));
 const SURVIVAL = { ...origin("b", 0, 0), clusterId: "a" };
 
 /** Returns the history that is chosen, or the refusal. */
-function choice(names: readonly ObjectName[], id: string | null, point: ArchivePoint | null): string {
+function choice(
+  names: readonly ParsedObjectName[],
+  id: string | null,
+  point: RestoreTargetPoint | null,
+): string {
   try {
     return `chose ${historyId(chooseHistoryToRestore("A", historiesOf(...names), id, point, ms(99)))}!`;
   } catch (error) {
@@ -125,7 +129,7 @@ function choice(names: readonly ObjectName[], id: string | null, point: ArchiveP
   }
 }
 
-test.each<[string, ObjectName[], string | null, ArchivePoint | null, string | RegExp]>([
+test.each<[string, ParsedObjectName[], string | null, RestoreTargetPoint | null, string | RegExp]>([
   ["an unknown cluster", RESTORED, "c", null, /has no cluster c: cluster a has .*; cluster b has/],
   ["a time before all", RESTORED, null, time(1), "does not cover 2026"],
   ["a revision after all", RESTORED, null, revision(21), "does not cover revision 21"],
@@ -255,7 +259,7 @@ test.each([
   },
 );
 
-test.each<[string, ObjectName[], string]>([
+test.each<[string, ParsedObjectName[], string]>([
   ["has ended before", [log("b", 1, 2, 1, 2)], "chose a!"],
   ["writes before and after", [log("b", 1, 2, 1, 30)], "several"],
   ["has only an inherited time before", [base("b", 1, 1), log("b", 2, 2, 30, 30)], "chose a!"],

@@ -2,10 +2,10 @@
 import { expect, spyOn, test } from "bun:test";
 import { writeMarker } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import type { RestoreTargetPoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { describeError, RaftKvError } from "../../../src/base/errors.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { countedReading } from "./counted-reading.ts";
 import {
   alter,
@@ -21,7 +21,7 @@ import { atSecond, originName, secondMs } from "./sample-names.ts";
 /** Resolves to the last entry of the restored state and the warnings, or to the refusal. */
 async function restored(
   store: ObjectStore,
-  point: ArchivePoint | null,
+  point: RestoreTargetPoint | null,
   clusterId: string | null = null,
 ): Promise<string> {
   using reading = countedReading(store);
@@ -33,8 +33,8 @@ async function restored(
   }
 }
 
-const atEntry = (index: number): ArchivePoint => ({ kind: "entry", index });
-const atRevisionOf = (index: number): ArchivePoint => ({ kind: "revision", revision: index + 1 });
+const atEntry = (index: number): RestoreTargetPoint => ({ kind: "entry", index });
+const atRevisionOf = (index: number): RestoreTargetPoint => ({ kind: "revision", revision: index + 1 });
 const KINDS = [
   ["an entry", atEntry],
   ["a revision", atRevisionOf],
@@ -169,7 +169,7 @@ test("V4: a log that raises the cluster version beyond this release is refused",
   await cluster
     .write({
       kind: "clusterInfo",
-      change: { kind: "version", version: MAX_SUPPORTED_VERSION + 1 },
+      change: { kind: "version", version: MAX_SUPPORTED_CLUSTER_VERSION + 1 },
       ...NO_IDS,
     })
     .log(2);
@@ -202,7 +202,7 @@ test.each([
   await hashed(new SampleCluster(store), 0);
   using reading = countedReading(store);
   await using state = await openArchivedState(reading, null, atEntry(index));
-  expect([reading.states.restored, state.replay.hashVerifiedIndex]).toEqual([
+  expect([reading.states.restored, state.replay.lastIndexVerifiedByHash]).toEqual([
     replays,
     index === 2 ? 3 : index,
   ]);

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
+import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { buildArchiveCatalogue } from "../../../src/backup/archive/catalogue.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { markForksDamaged } from "../../../src/backup/archive/forks.ts";
+import { markDamagedFromLogDivergence } from "../../../src/backup/archive/forks.ts";
 import { readArchivedHistory } from "../../../src/backup/archive/archive-objects.ts";
 import { memoryArchive, puts, tracedCluster } from "./sample-archive.ts";
 
@@ -31,9 +31,13 @@ test.each([
   "K5: with an unreadable object of waypoint %d, a folder is proven to have one history: %p",
   async (waypoint, isProven) => {
     const [history] = buildArchiveCatalogue([log(3, 1), log(9, waypoint)]);
-    expect(await markForksDamaged(new FaultyStore(), defined(history, "a history"), new Map())).toBe(
-      isProven,
-    );
+    expect(
+      await markDamagedFromLogDivergence(
+        new FaultyObjectStore(),
+        requireDefined(history, "a history"),
+        new Map(),
+      ),
+    ).toBe(isProven);
   },
 );
 
@@ -53,7 +57,7 @@ test.each([
   const history = await readArchivedHistory(store, "one");
   const damaged = new Map<string, string>();
   raw.callLog.length = 0;
-  expect(await markForksDamaged(store, history, damaged)).toBe(voided.length === 0);
+  expect(await markDamagedFromLogDivergence(store, history, damaged)).toBe(voided.length === 0);
   expect(history.objects.filter(({ name }) => damaged.has(name))).toMatchObject(
     voided.map((end) => ({ index: end })),
   );
@@ -68,5 +72,5 @@ test("K5: a base before a later waypoint of the same log is no fork", async () =
   const history = await readArchivedHistory(store, "one");
   for (const each of history.objects)
     if (each.kind === "log") Object.assign(each.trace ?? {}, { waypoint: 7 });
-  expect(await markForksDamaged(store, history, new Map())).toBe(true);
+  expect(await markDamagedFromLogDivergence(store, history, new Map())).toBe(true);
 });

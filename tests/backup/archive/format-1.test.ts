@@ -20,7 +20,7 @@ test("O1: an archive of format 1 gives the hashes that its cluster had", async (
   expect(await verifyArchivedHistory(reading, cluster)).toMatchObject({
     problems: [],
     lastRestoredState: last,
-    lastHashMatch: { index: 14 },
+    lastPositionVerifiedByHash: { index: 14 },
   });
 });
 

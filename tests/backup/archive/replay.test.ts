@@ -1,10 +1,10 @@
 import { expect, mock, test, spyOn } from "bun:test";
-import { readArchivedHistory, writeLog } from "../../../src/backup/archive/archive-objects.ts";
+import { readArchivedHistory, writeLogObject } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { archivedEntriesAfter } from "../../../src/backup/archive/log-reading.ts";
 import { ArchiveReplay } from "../../../src/backup/archive/replay.ts";
 import { ScratchFile } from "../../../src/backup/archive/scratch-file.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { countedReading } from "./counted-reading.ts";
 import { memoryArchive, NO_IDS, puts, SampleCluster } from "./sample-archive.ts";
@@ -18,19 +18,22 @@ test("a replay follows terms, members and compactions, hides those from a histor
   await cluster.write(...puts(2), { kind: "compact", revision: 3, ...NO_IDS }).log(2);
   const configuration = [{ id: 7, address: "h:1", voter: true }];
   const entries = [{ index: 4, term: 5, payload: { kind: "configuration", configuration } }] as const;
-  await writeLog(store, { clusterId: "one", entries, revision: 3, firstTimeMs: 0, timeMs: 0 });
-  const { bases, logs } = defined((await readArchivedHistory(store, "one")).spans[0], "there is a span");
+  await writeLogObject(store, { clusterId: "one", entries, revision: 3, firstTimeMs: 0, timeMs: 0 });
+  const { bases, logs } = requireDefined(
+    (await readArchivedHistory(store, "one")).spans[0],
+    "there is a span",
+  );
   const onProgress = mock();
   using reading = countedReading(store);
-  await using replay = defined(
-    await ArchiveReplay.open({ ...reading, onProgress }, defined(bases[0], "a base"), new Map()),
+  await using replay = requireDefined(
+    await ArchiveReplay.open({ ...reading, onProgress }, requireDefined(bases[0], "a base"), new Map()),
     "it is intact",
   );
   expect(replay.header).toMatchObject({ position: { index: 1, term: 1 }, configuration: [{ id: 0 }] });
   await replay.replayUpTo(logs, { kind: "entry", index: 2 }, new Map());
   expect([2, 3, 4].map((revision) => replay.isRevisionOfLastEntry(revision))).toEqual([false, true, false]);
   await replay.replayUpTo(logs, { kind: "entry", index: 3 }, new Map());
-  expect(replay.uncompactedStore().compactedRevision).toBe(replay.baseCompactedRevision);
+  expect(replay.undoCompactionsAndGetStore().compactedRevision).toBe(replay.baseCompactedRevision);
   expect(await replay.replayUpTo(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);
   expect(replay.header).toMatchObject({ position: { index: 4, term: 5 }, configuration });
   expect(replay.machine.state.store.compactedRevision).toBe(3);
@@ -104,5 +107,5 @@ test.each([
     close: async () => {},
   });
   expect(() => file.append(Buffer.of(1))).toThrow("a temporary file in d");
-  await expect(file.startSyncForRename()("to")).rejects.toMatchObject({ code });
+  await expect(file.startSyncAndPrepareRename()("to")).rejects.toMatchObject({ code });
 });

@@ -1,12 +1,12 @@
 /** A cluster of one state machine, and its archive. It remembers the state after every entry. */
 import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
-import { writeBase, writeHash, writeLog } from "../../../src/backup/archive/archive-objects.ts";
-import { formatObjectName, lineageField } from "../../../src/backup/archive/layout.ts";
+import { writeBase, writeStateHash, writeLogObject } from "../../../src/backup/archive/archive-objects.ts";
+import { formatObjectName, lineageFieldForObjectName } from "../../../src/backup/archive/layout.ts";
 import { timesForLogObjectName } from "../../../src/backup/archive/times.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { decodeForApplying, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
@@ -18,8 +18,8 @@ import {
   encodeSnapshotHeader,
 } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
-import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
-import { sampleChecksumAt } from "../../../src/engine/kv/state/lineage.ts";
+import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
+import { checksumOfSampleAtOrBefore } from "../../../src/engine/kv/state/lineage.ts";
 
 export const START_MS = Date.UTC(2026, 2, 1, 14);
 export const NO_IDS = { request: null, routed: null } as const;
@@ -35,8 +35,8 @@ export function put(key: string, value: string, lease = 0n): Command {
   return { kind: "operation", operation: { kind: "put", key, value, lease, wantsFormer: false }, ...NO_IDS };
 }
 
-export function memoryArchive(): { readonly raw: FaultyStore; readonly store: ObjectStore } {
-  const raw = new FaultyStore();
+export function memoryArchive(): { readonly raw: FaultyObjectStore; readonly store: ObjectStore } {
+  const raw = new FaultyObjectStore();
   return { raw, store: new EnvelopeStore(raw) };
 }
 
@@ -46,7 +46,7 @@ export class SampleCluster {
   readonly states: SampleState[] = [];
   /** Whether its states and names have a lineage, as from release 0.4 on. */
   isTraced = false;
-  readonly #traces: ReturnType<typeof lineageField>[] = [];
+  readonly #traces: ReturnType<typeof lineageFieldForObjectName>[] = [];
   readonly #entries: Entry[] = [];
   readonly #store: ObjectStore;
   readonly #clusterId: string;
@@ -56,7 +56,7 @@ export class SampleCluster {
     store: ObjectStore,
     clusterId = "one",
     startMs = START_MS,
-    version: number = MAX_SUPPORTED_VERSION,
+    version: number = MAX_SUPPORTED_CLUSTER_VERSION,
   ) {
     this.#store = store;
     this.#clusterId = clusterId;
@@ -75,13 +75,13 @@ export class SampleCluster {
       machine.apply(index, decodeForApplying(command));
       if (this.isTraced) machine.addToLineage(entry);
       this.#traces.push(
-        lineageField(
+        lineageFieldForObjectName(
           machine.keyCount,
           machine.lineage.checksum,
-          sampleChecksumAt(machine.lineage.samples, index),
+          checksumOfSampleAtOrBefore(machine.lineage.samples, index),
         ),
       );
-      while (machine.store.reclaimer.reclaimStep(true) !== null);
+      while (machine.store.spaceReclaimer.reclaimStep(true) !== null);
       this.states.push({ index, revision: machine.revision, timeMs, digest: stateDigest(machine) });
     }
     return this;
@@ -110,14 +110,14 @@ export class SampleCluster {
       timeMs,
       ...this.#traces[last - 1],
     };
-    return formatObjectName(await writeLog(this.#store, batch));
+    return formatObjectName(await writeLogObject(this.#store, batch));
   }
 
   /** Archives the present state, and resolves to the name of the object. */
   async base(): Promise<string> {
     const { appliedIndex: index, revision, clusterTimeMs } = this.machine;
     const [clusterId, configuration] = [this.#clusterId, [{ id: 0, address: "", voter: true }]];
-    const frozen = this.machine.freeze();
+    const frozen = this.machine.openFrozenView();
     const header = encodeSnapshotHeader({
       clusterId,
       position: { index, term: 1 },
@@ -149,9 +149,9 @@ export class SampleCluster {
   async hash(wrong?: string): Promise<void> {
     const hashing = this.machine.startHashing();
     let hash: string | null = null;
-    while (hash === null) hash = hashing.step();
+    while (hash === null) hash = hashing.advanceAndGetHashIfDone();
     hashing.release();
-    await writeHash(this.#store, this.#clusterId, this.machine.appliedIndex, wrong ?? hash);
+    await writeStateHash(this.#store, this.#clusterId, this.machine.appliedIndex, wrong ?? hash);
   }
 }
 
@@ -184,7 +184,7 @@ export async function tenPuts(store: ObjectStore): Promise<{
 }
 
 /** Flips a bit in the middle of an object. */
-export function alter(raw: FaultyStore, name: string): void {
+export function alter(raw: FaultyObjectStore, name: string): void {
   const bytes = raw.objects.get(name)?.bytes ?? Buffer.alloc(0);
   bytes.writeUInt8(bytes.readUInt8(bytes.length >> 1) ^ 1, bytes.length >> 1);
 }

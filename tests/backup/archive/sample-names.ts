@@ -1,32 +1,32 @@
 /** Names of objects without content, for the code that decides by a listing. Entry N has the revision N and the second N. */
 import { buildArchiveCatalogue, type ArchivedHistory } from "../../../src/backup/archive/catalogue.ts";
-import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import type { RestoreTargetPoint } from "../../../src/backup/archive/choice.ts";
 import {
   formatObjectName,
-  type BaseObjectName,
-  type HashObjectName,
-  type LogObjectName,
-  type ObjectName,
-  type OriginMarkerName,
-  type IdleMarkerName,
-  type ObjectLineage,
+  type ParsedBaseSnapshotName,
+  type ParsedStateHashName,
+  type ParsedLogObjectName,
+  type ParsedObjectName,
+  type ParsedOriginMarkerName,
+  type ParsedIdleMarkerName,
+  type LineageAndKeyCount,
 } from "../../../src/backup/archive/layout.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 
 /** Returns the time of a second of the samples. 0 stays "unknown". */
 export function secondMs(second: number): number {
   return second && Date.UTC(2026, 2, 1, 14, 0, second);
 }
 
-export function atSecond(second: number): ArchivePoint {
+export function atSecond(second: number): RestoreTargetPoint {
   return { kind: "time", timeMs: secondMs(second) };
 }
 
-export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace: ObjectLineage } {
+export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace: LineageAndKeyCount } {
   return { trace: { keys, checksum: 1, waypoint } };
 }
 
-export function baseName(index: number, rest: Partial<BaseObjectName> = {}): BaseObjectName {
+export function baseName(index: number, rest: Partial<ParsedBaseSnapshotName> = {}): ParsedBaseSnapshotName {
   return {
     kind: "base",
     clusterId: "a",
@@ -38,16 +38,20 @@ export function baseName(index: number, rest: Partial<BaseObjectName> = {}): Bas
   };
 }
 
-export function logName(firstIndex: number, index: number, rest: Partial<LogObjectName> = {}): LogObjectName {
+export function logName(
+  firstIndex: number,
+  index: number,
+  rest: Partial<ParsedLogObjectName> = {},
+): ParsedLogObjectName {
   const times = { firstTimeMs: secondMs(firstIndex), timeMs: secondMs(index) };
   return { kind: "log", clusterId: "a", firstIndex, index, revision: index, ...times, ...rest };
 }
 
-export function hashName(index: number): HashObjectName {
+export function hashName(index: number): ParsedStateHashName {
   return { kind: "hash", clusterId: "a", index };
 }
 
-export function quietName(index: number, second: number = index): IdleMarkerName {
+export function quietName(index: number, second: number = index): ParsedIdleMarkerName {
   return { kind: "quiet", clusterId: "a", index, timeMs: secondMs(second) };
 }
 
@@ -55,18 +59,18 @@ export function quietName(index: number, second: number = index): IdleMarkerName
 export function originName(
   index: number,
   parentIndex: number,
-  rest: Partial<OriginMarkerName> = {},
-): OriginMarkerName {
+  rest: Partial<ParsedOriginMarkerName> = {},
+): ParsedOriginMarkerName {
   return { kind: "origin", clusterId: "b", index, parent: "a", parentIndex, timeMs: secondMs(30), ...rest };
 }
 
 /** All objects have 10 bytes, and were stored at the second 90. */
-export function historiesOf(...names: readonly ObjectName[]): readonly ArchivedHistory[] {
+export function historiesOf(...names: readonly ParsedObjectName[]): readonly ArchivedHistory[] {
   return buildArchiveCatalogue(
     names.map((each) => ({ name: formatObjectName(each), size: 10, modifiedMs: secondMs(90) })),
   );
 }
 
-export function historyOf(...names: readonly ObjectName[]): ArchivedHistory {
-  return defined(historiesOf(...names)[0], "there is a name");
+export function historyOf(...names: readonly ParsedObjectName[]): ArchivedHistory {
+  return requireDefined(historiesOf(...names)[0], "there is a name");
 }

@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readArchivedHistory, writeLog, writeMarker } from "../../../src/backup/archive/archive-objects.ts";
+import {
+  readArchivedHistory,
+  writeLogObject,
+  writeMarker,
+} from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchiveReadContext } from "../../../src/backup/archive/replay.ts";
@@ -104,10 +108,10 @@ test("after a jump, the archive ends with its last entry, and is in doubt at a g
   expect(await entriesAtSecond(reading, 13)).toEqual({
     first: 13,
     last: 13,
-    isCertain: true,
+    isUnambiguous: true,
     endMs: START_MS + 13_000,
   });
-  expect(await entriesAtSecond(reading, 0)).toMatchObject({ first: 0, isCertain: true });
+  expect(await entriesAtSecond(reading, 0)).toMatchObject({ first: 0, isUnambiguous: true });
   await using past = new ArchiveHistorySource(
     reading,
     await readArchivedHistory(reading.store, "one"),
@@ -118,15 +122,15 @@ test("after a jump, the archive ends with its last entry, and is in doubt at a g
     revision: 2,
   });
   await writeMarker(reading.store, { kind: "quiet", clusterId: "one", index: 14, timeMs: START_MS });
-  expect(await entriesAtSecond(reading, 13)).toMatchObject({ isCertain: false });
+  expect(await entriesAtSecond(reading, 13)).toMatchObject({ isUnambiguous: false });
   await reading.store.delete(reading.logs[7] ?? "");
-  expect(await entriesAtSecond(reading, 8)).toMatchObject({ first: 8, last: 10, isCertain: false });
-  expect(await entriesAtSecond(reading, 10)).toMatchObject({ first: 10, last: 10, isCertain: true });
+  expect(await entriesAtSecond(reading, 8)).toMatchObject({ first: 8, last: 10, isUnambiguous: false });
+  expect(await entriesAtSecond(reading, 10)).toMatchObject({ first: 10, last: 10, isUnambiguous: true });
 });
 
 test("a later object without times does not hide a step back in an object of release 0.3", async () => {
   const reading = await jumped(3, -3_600_000, 12);
-  await writeLog(reading.store, {
+  await writeLogObject(reading.store, {
     clusterId: "one",
     entries: [noop(14, 2)],
     revision: 14,

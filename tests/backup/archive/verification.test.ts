@@ -1,7 +1,7 @@
 import { expect, test, mock, spyOn } from "bun:test";
 import { readArchivedHistory, readLogObject } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { testRestoreArchive } from "../../../src/backup/archive/test-restore.ts";
+import { findDamageByTestRestore } from "../../../src/backup/archive/test-restore.ts";
 import { verifyArchivedHistory } from "../../../src/backup/archive/verification.ts";
 import { contentToBuffer, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
@@ -17,7 +17,7 @@ async function verify(store: ObjectStore) {
 
 async function prove(store: ObjectStore, base: string): Promise<string | null> {
   using reading = countedReading(store);
-  return await testRestoreArchive(reading, base);
+  return await findDamageByTestRestore(reading, base);
 }
 
 test("K6: a verification reads every object, and compares each later base and hash", async () => {
@@ -30,8 +30,8 @@ test("K6: a verification reads every object, and compares each later base and ha
   await cluster.write(...puts(12)).log(12);
   expect(await verify(store)).toMatchObject({
     problems: [],
-    hashMatchCount: 4,
-    lastHashMatch: { index: 11 },
+    hashVerifiedStateCount: 4,
+    lastPositionVerifiedByHash: { index: 11 },
     lastRestoredState: { index: 12, keys: 12 },
   });
   const reads = raw.callLog.filter((call) => call.startsWith("get"));
@@ -66,7 +66,7 @@ test("K6: a verification and a proof find a state that differs from a base or a 
   ]);
   await cluster.hash("wrong");
   expect(await verify(store)).toMatchObject({
-    hashMatchCount: 0,
+    hashVerifiedStateCount: 0,
     problems: [expect.stringContaining(bases[1]), expect.stringContaining("has wrong")],
   });
 });
@@ -77,7 +77,7 @@ test("objects that are merged during a verification are no damage", async () => 
   raw.beforeCall = async (_, name) => {
     if (name === logs[0] && raw.objects.delete(name)) await cluster.log(2, 7);
   };
-  expect(await verify(store)).toMatchObject({ problems: [], hashMatchCount: 2 });
+  expect(await verify(store)).toMatchObject({ problems: [], hashVerifiedStateCount: 2 });
 });
 
 test.each(["/base/", "/log/", "/hash/"])(
@@ -108,9 +108,11 @@ test("K5: a verification finds two histories in one folder", async () => {
 test("K6: a proof needs its base and an intact hash", async () => {
   const { raw, store } = memoryArchive();
   const [, base] = (await tenPuts(store)).bases;
-  await expect(testRestoreArchive({ store, scratchDirectory: "/dev/null" }, base)).rejects.toMatchObject({
-    code: "io",
-  });
+  await expect(findDamageByTestRestore({ store, scratchDirectory: "/dev/null" }, base)).rejects.toMatchObject(
+    {
+      code: "io",
+    },
+  );
   await expect(prove(store, hashAt(10))).rejects.toThrow("is not the name of a base");
   alter(raw, hashAt(10));
   expect(await prove(store, base)).toContain(hashAt(10));
@@ -156,7 +158,7 @@ test("a verification uses a merged object in place of a missing one, and tells w
   using reading = countedReading(store);
   expect(
     await verifyArchivedHistory({ ...reading, onProgress }, await readArchivedHistory(store, "one")),
-  ).toMatchObject({ problems: [], hashMatchCount: 2 });
+  ).toMatchObject({ problems: [], hashVerifiedStateCount: 2 });
   expect(onProgress).toHaveBeenCalledWith(`reading ${logs[1]}`);
 });
 

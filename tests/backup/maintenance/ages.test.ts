@@ -14,7 +14,7 @@ function oldOf(seconds: readonly number[], rounds: readonly (readonly number[])[
   );
   let old: readonly number[] = [];
   for (round of rounds) {
-    const { isPastRetention } = ages.beginRound(history, [history], ({ index }) =>
+    const { isPastRetention } = ages.beginMaintenanceRound(history, [history], ({ index }) =>
       secondMs(seconds[index - 1] ?? 0),
     );
     old = history.objects.filter(isPastRetention).map(({ index }) => seconds[index - 1] ?? 0);

@@ -3,8 +3,8 @@ import {
   listArchivedHistories,
   readLogObject,
   writeBase,
-  writeHash,
-  writeLog,
+  writeStateHash,
+  writeLogObject,
 } from "../../../src/backup/archive/archive-objects.ts";
 import { buildArchiveCatalogue, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
@@ -15,7 +15,7 @@ import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../src/base/random.ts";
 import { lineageChecksumAfter } from "../../../src/engine/kv/state/lineage.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
-import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
+import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "../objects/store-contract.ts";
 import { longTest, testSeeds } from "../../long-test.ts";
 
@@ -26,7 +26,7 @@ const KEEP_MS = 2 * HOUR;
 
 /** An archive in virtual time, of a cluster whose entry N has the text "N" in its command. */
 class World {
-  readonly fake: FaultyStore;
+  readonly fake: FaultyObjectStore;
   readonly store: EnvelopeStore;
   nowMs = 50 * YEAR;
   /** How wrong each clock is. */
@@ -39,7 +39,7 @@ class World {
   readonly #stamps = [0, this.nowMs];
 
   constructor(seed = 0) {
-    this.fake = new FaultyStore(seed);
+    this.fake = new FaultyObjectStore(seed);
     this.fake.nowMs = () => this.nowMs + this.errors.storage;
     this.store = new EnvelopeStore(this.fake);
   }
@@ -74,12 +74,12 @@ class World {
     }
     this.index += count;
     const entries = Array.from({ length: this.index - first + 1 }, (_, at) => this.entry(first + at));
-    await writeLog(this.store, { ...this.#mark(), entries, firstTimeMs: this.#stamps[first] ?? 0 });
+    await writeLogObject(this.store, { ...this.#mark(), entries, firstTimeMs: this.#stamps[first] ?? 0 });
   }
 
   async base(checksum = "aa"): Promise<void> {
     await writeBase(this.store, { ...this.#mark(), checksum }, chunksOf(Buffer.from("state"), 5));
-    await writeHash(this.store, this.clusterId, this.index, "hash");
+    await writeStateHash(this.store, this.clusterId, this.index, "hash");
   }
 
   /** Writes an object every minute, and a base every hour. */
@@ -135,7 +135,7 @@ longTest("no gap appears while objects expire", async () => {
 test("hashes that cannot be deleted keep no base or log", async () => {
   const world = new World();
   await world.live(270);
-  for (let index = 2; index < 100; index++) await writeHash(world.store, "one", index, "hash");
+  for (let index = 2; index < 100; index++) await writeStateHash(world.store, "one", index, "hash");
   world.fake.beforeCall = (operation, name) => {
     if (operation === "delete" && name.includes("/hash/")) throw new RaftKvError("io", "locked");
   };
@@ -359,7 +359,7 @@ test.each([
     const entries = [world.entry(2), world.entry(3)];
     const atTwo = { keys: 1, checksum: 7 + difference, waypoint: 1 };
     const atThree = { keys: 1, checksum: lineageChecksumAfter(7, world.entry(3)), waypoint: 2 };
-    await writeLog(world.store, { ...mark, entries, firstTimeMs: world.nowMs, trace: atThree });
+    await writeLogObject(world.store, { ...mark, entries, firstTimeMs: world.nowMs, trace: atThree });
     for (const [index, trace] of [
       [2, atTwo],
       [3, atThree],

@@ -48,7 +48,7 @@ test.each([
   const { raw, store, checks, upload, list } = setUp();
   await upload(ranges);
   raw.nowMs = () => 1;
-  await mergeLogs({ store, integrityChecker: checks, fullLogObjectNames: new Set() }, await list());
+  await mergeLogs({ store, integrityChecker: checks, namesOfLogsAtSizeLimit: new Set() }, await list());
   const written = (await list()).objects
     .filter((each) => each.kind === "log")
     .filter(({ modifiedMs }) => modifiedMs === 1);
@@ -64,7 +64,7 @@ test.each([
   await new SampleCluster(store).write(...puts(...numbers(1, 10))).base();
   const history = await list();
   Object.assign(history.objects[large - 1] ?? {}, { size });
-  await mergeLogs({ store, integrityChecker: checks, fullLogObjectNames: new Set() }, history);
+  await mergeLogs({ store, integrityChecker: checks, namesOfLogsAtSizeLimit: new Set() }, history);
   const logs = (await list()).objects.filter((each) => each.kind === "log");
   expect(
     logs
@@ -107,8 +107,8 @@ test.each([
   for (let round = 0; round < 2; round++)
     expect(await Array.fromAsync(redundantLogObjects(checks, history, () => true))).toEqual([]);
   expect({
-    faults: checks.faultyObjectNames.size,
-    hasFailed: checks.firstStoreError !== null,
+    faults: checks.damagedOrUnreadableObjects.size,
+    hasFailed: checks.firstObjectStoreError !== null,
     reads: raw.callLog.length,
     lines: time.lines.length,
   }).toEqual(expected);

@@ -2,27 +2,31 @@ import { describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
 import { ChunkReader } from "../../../src/backup/objects/chunk-reader.ts";
-import { ArchiveKey, decryptStream, encryptStream } from "../../../src/backup/objects/encryption.ts";
+import {
+  ArchiveEncryptionKey,
+  decryptStream,
+  encryptStream,
+} from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { contentToBuffer } from "../../../src/backup/objects/object-store.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
-import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
+import { FaultyObjectStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "./store-contract.ts";
 
 const MIB = 1024 * 1024;
 const [SECRET, OTHER_SECRET] = [await generateX25519Identity(), await generateX25519Identity()];
 const PUBLIC = await identityToRecipient(SECRET);
 const KEY_FILE = `# created: 2026-01-01T00:00:00Z\n# public key: ${PUBLIC}\n${SECRET}\n`;
-const KEY = await ArchiveKey.parse("key.txt", KEY_FILE);
+const KEY = await ArchiveEncryptionKey.parse("key.txt", KEY_FILE);
 
-async function stored(key: ArchiveKey | null, content: Uint8Array, name = "a/b"): Promise<Buffer> {
-  const store = new FaultyStore();
+async function stored(key: ArchiveEncryptionKey | null, content: Uint8Array, name = "a/b"): Promise<Buffer> {
+  const store = new FaultyObjectStore();
   await new EnvelopeStore(store, key).put(name, chunksOf(content, 300_000));
   return contentToBuffer(store.get(name));
 }
 
-async function opened(key: ArchiveKey | null, bytes: Uint8Array): Promise<Buffer> {
-  const store = new FaultyStore(bytes.length);
+async function opened(key: ArchiveEncryptionKey | null, bytes: Uint8Array): Promise<Buffer> {
+  const store = new FaultyObjectStore(bytes.length);
   await store.put("a/b", bytes);
   return contentToBuffer(new EnvelopeStore(store, key).get("a/b"));
 }
@@ -60,7 +64,7 @@ describe.each([
   });
 
   test("a failure of the store is no damage", async () => {
-    const store = new FaultyStore(1);
+    const store = new FaultyObjectStore(1);
     const envelopes = new EnvelopeStore(store, key);
     await envelopes.put("a", randomBytes(200_000));
     store.failureRate = 0.8;
@@ -111,9 +115,9 @@ test("a missing key and a wrong key are named, and a file with an old and a new 
   await expect(opened(null, bytes)).rejects.toThrow(
     "fake/a/b is encrypted: give its key with --archive-key FILE",
   );
-  const wrong = await ArchiveKey.parse("other.txt", OTHER_SECRET);
+  const wrong = await ArchiveEncryptionKey.parse("other.txt", OTHER_SECRET);
   await expect(opened(wrong, bytes)).rejects.toThrow("the key in other.txt does not open fake/a/b");
-  const both = await ArchiveKey.parse("both.txt", `${OTHER_SECRET}\n${SECRET}`);
+  const both = await ArchiveEncryptionKey.parse("both.txt", `${OTHER_SECRET}\n${SECRET}`);
   for (const each of [
     bytes,
     await stored(wrong, Buffer.from("content")),
@@ -131,18 +135,18 @@ test.each([
 ])("a key file with %s is read", async (_, bytes) => {
   await using directory = await temporaryDirectory();
   await Bun.write(`${directory.path}/key`, bytes);
-  const key = await ArchiveKey.read(`${directory.path}/key`);
+  const key = await ArchiveEncryptionKey.read(`${directory.path}/key`);
   expect((await opened(key, await stored(KEY, Buffer.from("content")))).toString()).toBe("content");
 });
 
 test("a wrong key file is refused, and no error or printed value shows a key", async () => {
   const refusals = [
-    [() => ArchiveKey.parse("k", ""), "has no secret key"],
-    [() => ArchiveKey.parse("k", PUBLIC), "has no secret key"],
-    [() => ArchiveKey.parse("k", `#\n${SECRET.slice(0, -1)}`), "no valid age key in line 2"],
-    [() => ArchiveKey.parse("k", "-----BEGIN AGE ENCRYPTED FILE-----"), "is itself encrypted"],
-    [() => ArchiveKey.read(SECRET), "not the key itself"],
-    [() => ArchiveKey.read("/no/such/key"), "cannot read the key file /no/such/key"],
+    [() => ArchiveEncryptionKey.parse("k", ""), "has no secret key"],
+    [() => ArchiveEncryptionKey.parse("k", PUBLIC), "has no secret key"],
+    [() => ArchiveEncryptionKey.parse("k", `#\n${SECRET.slice(0, -1)}`), "no valid age key in line 2"],
+    [() => ArchiveEncryptionKey.parse("k", "-----BEGIN AGE ENCRYPTED FILE-----"), "is itself encrypted"],
+    [() => ArchiveEncryptionKey.read(SECRET), "not the key itself"],
+    [() => ArchiveEncryptionKey.read("/no/such/key"), "cannot read the key file /no/such/key"],
   ] as const;
   for (const [read, reason] of refusals) {
     const printed = await read().catch(({ message, cause }) => `${message} ${cause}`);

@@ -3,26 +3,29 @@ import { mayBeSizeLimitError } from "../../../src/backup/undo/cluster-history-so
 import {
   resolvePastPoint,
   startRevisionForChanges,
-  type HistorySource,
+  type RevisionHistorySource,
 } from "../../../src/backup/undo/history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
+import type { RevisionTimeLookupResult } from "../../../src/engine/kv/history/history-types.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { grpcErrorWithReason, etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
-function pastWith(ofRevision: RevisionTime, ofTime: RevisionTime): HistorySource {
-  const moment: HistorySource["lookUpRevisionTime"] = async (query) =>
+function pastWith(
+  ofRevision: RevisionTimeLookupResult,
+  ofTime: RevisionTimeLookupResult,
+): RevisionHistorySource {
+  const moment: RevisionHistorySource["lookUpRevisionTime"] = async (query) =>
     "revision" in query ? ofRevision : ofTime;
-  return { kind: "cluster", lookUpRevisionTime: moment } as HistorySource;
+  return { kind: "cluster", lookUpRevisionTime: moment } as RevisionHistorySource;
 }
 
 const SINCE = { kind: "time", timeMs: 1000, zone: "UTC" } as const;
-const UNKNOWN: RevisionTime = { outcome: "unknown", revision: 1009, timeMs: 5000 };
+const UNKNOWN: RevisionTimeLookupResult = { outcome: "unknown", revision: 1009, timeMs: 5000 };
 
 test("a history since a time is known to be compacted, also if the oldest revision has no time", async () => {
-  const compacted: RevisionTime = { outcome: "compacted", revision: 1008, timeMs: 0 };
+  const compacted: RevisionTimeLookupResult = { outcome: "compacted", revision: 1008, timeMs: 0 };
   expect(await startRevisionForChanges(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
-  const whole: RevisionTime = { outcome: "found", revision: 1, timeMs: 0 };
+  const whole: RevisionTimeLookupResult = { outcome: "found", revision: 1, timeMs: 0 };
   expect(await startRevisionForChanges(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
 });
 

@@ -6,10 +6,10 @@ import type {
   HistoryChange,
   ChangesPage,
   ChangesQuery,
-  RevisionTime,
+  RevisionTimeLookupResult,
   RevisionTimeQuery,
 } from "../../../src/engine/kv/history/history-types.ts";
-import { isInRange, singleKey, type KeyRange } from "../../../src/engine/kv/key-range.ts";
+import { isInRange, singleKeyRange, type KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
 export interface Write {
@@ -141,7 +141,8 @@ export class ModelCluster {
   #range({ key, range_end, revision = 0, limit = Infinity }: RangeRequest): object {
     this.#requireKept(revision || this.revision);
     const [start, end] = [key.toString("latin1"), range_end?.toString("latin1")];
-    const range: KeyRange = end === undefined ? singleKey(start) : { start, end: end === "\0" ? null : end };
+    const range: KeyRange =
+      end === undefined ? singleKeyRange(start) : { start, end: end === "\0" ? null : end };
     const found = [...this.at(revision || this.revision).values()].filter((each) =>
       isInRange(each.key, range),
     );
@@ -173,7 +174,7 @@ export class ModelCluster {
     };
   }
 
-  #moment(query: RevisionTimeQuery): RevisionTime {
+  #moment(query: RevisionTimeQuery): RevisionTimeLookupResult {
     const asked = "revision" in query ? query.revision : Infinity;
     if (asked > this.revision) return { outcome: "future", revision: this.revision, timeMs: 0 };
     if (asked < this.compactedRevision)

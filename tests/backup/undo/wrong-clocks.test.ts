@@ -3,10 +3,10 @@ import { parseRevisionOrTime, parseTzVariable } from "../../../src/backup/undo/p
 import {
   resolvePastPoint,
   startRevisionForChanges,
-  type HistorySource,
+  type RevisionHistorySource,
 } from "../../../src/backup/undo/history-source.ts";
 import { clockWarnings } from "../../../src/health/clocks.ts";
-import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
+import type { RevisionTimeLookupResult } from "../../../src/engine/kv/history/history-types.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 
 test.each([
@@ -28,7 +28,7 @@ test("an unknown zone refuses only the times that need it", () => {
   for (const text of ["7", "1h", "14:05 +09:00"]) expect(parseRevisionOrTime(text, 0, null)).not.toBeNull();
 });
 
-test.each<[Partial<RevisionTime>, string]>([
+test.each<[Partial<RevisionTimeLookupResult>, string]>([
   [{ outcome: "ambiguous", lastCandidate: 7 }, "revisions 5 to 7"],
   [{ outcome: "future", clockMs: 1000 }, "the cluster has the time 1970"],
   [{ outcome: "found" }, "revisions 5 to 9"],
@@ -38,7 +38,7 @@ test.each<[Partial<RevisionTime>, string]>([
     kind: "cluster",
     lookUpRevisionTime: (query) =>
       Promise.resolve("revision" in query ? later : { revision: 5, timeMs: 1, ...answer }),
-  } as HistorySource;
+  } as RevisionHistorySource;
   const point = { kind: "time", timeMs: Date.now() - 1000, zone: "UTC" } as const;
   await expect(resolvePastPoint(past, point)).rejects.toThrow(text);
   await expect(startRevisionForChanges(past, point)).rejects.toThrow(text);

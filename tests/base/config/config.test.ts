@@ -138,7 +138,7 @@ describe("a valid file", () => {
       space: { quotaBytes: 8, maxIndexBytes: 9 },
       corruptCheckMs: 300_000,
       tracksUsageStatistics: true,
-      slowLogThresholds: { callMs: 300, applyMs: 100 },
+      slowCallThresholds: { callMs: 300, applyMs: 100 },
       tokenLifetimeMs: 7000,
       frontEnd: { port: 65_535, requestTimeoutMs: 1 },
       tls: {

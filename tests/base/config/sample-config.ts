@@ -24,7 +24,7 @@ export const DEFAULTS: Config = {
   space: { quotaBytes: null, maxIndexBytes: null },
   corruptCheckMs: 300_000,
   tracksUsageStatistics: true,
-  slowLogThresholds: { callMs: 300, applyMs: 100 },
+  slowCallThresholds: { callMs: 300, applyMs: 100 },
   tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
   tls: {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { cgroupMemoryBytes } from "../../../src/base/process/cgroup.ts";
+import { cgroupMemoryLimitBytes } from "../../../src/base/process/cgroup.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 
 test.each<[string, string, Record<string, string>, number]>([
@@ -17,5 +17,5 @@ test.each<[string, string, Record<string, string>, number]>([
   await Bun.write(`${root.path}/proc/self/cgroup`, groups);
   for (const [name, text] of Object.entries(files))
     await Bun.write(`${root.path}/sys/fs/cgroup/${name}`, text);
-  expect(cgroupMemoryBytes(root.path)).toBe(bytes);
+  expect(cgroupMemoryLimitBytes(root.path)).toBe(bytes);
 });

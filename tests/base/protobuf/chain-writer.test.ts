@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { ByteChain } from "../../../src/base/byte-chain.ts";
-import { ChainWriter } from "../../../src/base/protobuf/chain-writer.ts";
+import { ZeroCopyMessageWriter } from "../../../src/base/protobuf/chain-writer.ts";
 import { MessageWriter } from "../../../src/base/protobuf/message-writer.ts";
 
 const lengths = fc.array(fc.constantFrom(0, 1, 200, 1023, 1024, 20_000), { maxLength: 12 });
@@ -11,14 +11,14 @@ function write(writer: MessageWriter, fieldLengths: readonly number[]): void {
   writer.clear();
   for (const [n, length] of fieldLengths.entries()) {
     const bytes = Buffer.alloc(length + 3, `field ${n}`);
-    if (n % 2 === 0) writer.writeRangeField(1, { bytes, start: 2, length });
+    if (n % 2 === 0) writer.writeByteRangeField(1, { bytes, start: 2, length });
     else writer.writeField(2, bytes);
     if (n % 3 === 0) writer.prependFieldHeader(3, 0);
   }
 }
 
 test("a message with linked fields has the bytes of a copied one, in whatever parts it is read", () => {
-  const [plain, linking] = [new MessageWriter(16), new ChainWriter(16)];
+  const [plain, linking] = [new MessageWriter(16), new ZeroCopyMessageWriter(16)];
   fc.assert(
     fc.property(lengths, fc.integer({ min: 100, max: 30_000 }), (fieldLengths, partBytes) => {
       write(plain, fieldLengths);
@@ -40,7 +40,7 @@ test("a message with linked fields has the bytes of a copied one, in whatever pa
 });
 
 test("only a message with a long field becomes a chain", () => {
-  const writer = new ChainWriter();
+  const writer = new ZeroCopyMessageWriter();
   write(writer, [1023]);
   expect(writer.toChain()).toBeInstanceOf(Buffer);
   write(writer, [1024]);

@@ -14,7 +14,7 @@ const PROGRAM = `
   process.emit("SIGURG");
   const command = encodeCommand({ kind: "put", key: "key", valueBytes, request: null, routed: null });
   const entry = { index: 1, term: 1, payload: { kind: "command", command } };
-  new LogRecordEncoder().add({ entry, wasWrittenAfterSync: true });
+  new LogRecordEncoder().add({ entry, wereEarlierRecordsSynced: true });
   machine.beginApply(1, decodeForApplying(command));
   lineageChecksumAfter(1, entry);
   process.emit("SIGURG");

@@ -1,5 +1,5 @@
 /** Counts the work of three whole members with the default configuration, in virtual time. Every run has the same result. */
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { createEngine } from "../../../src/server/engine.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
@@ -57,7 +57,7 @@ function startCountedMembers({ machines, network }: ClusterSite): Counts {
   };
   for (const machine of machines) {
     // Warnings of slowness depend on the real time.
-    machine.config = { ...defaultConfig(), slowLogThresholds: { callMs: Infinity, applyMs: Infinity } };
+    machine.config = { ...defaultConfig(), slowCallThresholds: { callMs: Infinity, applyMs: Infinity } };
     machine.flags.initialCluster = machines.map(({ address }) => address);
     machine.drive.onOperation = (name) => {
       if (/^(?:append\.)?sync/.test(name)) counts.fsyncs += 1;
@@ -66,7 +66,10 @@ function startCountedMembers({ machines, network }: ClusterSite): Counts {
     machine.systemOverrides = {
       createEngine: (parts) => {
         const engine = createEngine(parts);
-        engine.node.observe({ beforeTurn: () => (counts.turns += 1), afterTurn: () => (counts.chores += 1) });
+        engine.node.addObserver({
+          beforeTurn: () => (counts.turns += 1),
+          afterTurn: () => (counts.chores += 1),
+        });
         (parts.clock as SimProcess).onTimerFired = () => (counts.timers += 1);
         return engine;
       },
@@ -126,7 +129,7 @@ async function runLoads(site: ClusterSite, measure: Measure): Promise<void> {
 async function followerOf(site: ClusterSite): Promise<SimMachine> {
   const status = await succeed(site, site.machines[0], etcdRequest("Maintenance/Status"));
   const firstLeads = status.bigInteger(4) === status.messages(1)[0]?.bigInteger(2);
-  return defined(site.machines[firstLeads ? 1 : 0], "a site has three machines");
+  return requireDefined(site.machines[firstLeads ? 1 : 0], "a site has three machines");
 }
 
 async function succeed(site: ClusterSite, machine: SimMachine, query: SimEtcdRequest): Promise<ProtoFields> {

@@ -77,7 +77,7 @@ longTest("damage is a refusal only if the files do not change meanwhile", async 
   const check = async (fs: OsFileSystem): Promise<ConversionFindings> => {
     const findings = { refusals: [], warnings: [] };
     await checkConversion(
-      { fs, path: `${cwd}/behind`, logDirectory: null, forcesNewCluster: false },
+      { fs, path: `${cwd}/behind`, walDirectory: null, forcesNewCluster: false },
       findings,
     );
     return findings;

@@ -268,6 +268,6 @@ test("discovery is refused only for a member without data", async () => {
     await readFile("discovery: https://d.example/x"),
     await readFile("discovery-config: { endpoints: [a] }"),
   ])
-    expect(settings.firstStartError).toContain("is not supported: list the members in --initial-cluster");
-  expect(readFlags(["--discovery="], { ETCD_DISCOVERY_TOKEN: "t" }).firstStartError).toBeNull();
+    expect(settings.errorIfFirstStart).toContain("is not supported: list the members in --initial-cluster");
+  expect(readFlags(["--discovery="], { ETCD_DISCOVERY_TOKEN: "t" }).errorIfFirstStart).toBeNull();
 });

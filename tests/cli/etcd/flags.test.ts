@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { clientLimitsFromFlags } from "../../../src/cli/etcd/client-limits.ts";
+import { apiOptionsFromFlags } from "../../../src/cli/etcd/client-limits.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { creationMethodFromEtcdFlags } from "../../../src/cli/etcd/initial-cluster.ts";
 import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../../src/cli/etcd/log-outputs.ts";
@@ -126,18 +126,18 @@ test("a missing file that 08cada9 did not open gives the default, unless the fla
   const args = ["--auth-token=jwt,sign-method=RS256,priv-key=/no/such/key", "--log-outputs=/no/such/log"];
   const settings = readFlags(args, {});
   expect(
-    (await withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, clientLimitsFromFlags)).tokens,
+    (await withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags)).tokens,
   ).toEqual({});
-  expect((await withInvalidLogFlagsIgnored(settings, openLogOutputs)).descriptors).toEqual([2]);
+  expect((await withInvalidLogFlagsIgnored(settings, openLogOutputs)).fileDescriptors).toEqual([2]);
   const strict = { ...settings, flagsIgnoredIfInvalid: new Set<string>() };
   await expect(
-    withInvalidFlagsIgnored(strict, TOKEN_FLAGS_IGNORED_IF_INVALID, clientLimitsFromFlags),
+    withInvalidFlagsIgnored(strict, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags),
   ).rejects.toThrow("/no/such/key");
 });
 
 test("--log-output of 3.4 counts unless --log-outputs is given", () => {
   const outputs = [[], ["--log-outputs=stderr"]].map(
-    (more) => openLogOutputs(readFlags(["--log-output", "stdout", ...more], {}).flags).descriptors,
+    (more) => openLogOutputs(readFlags(["--log-output", "stdout", ...more], {}).flags).fileDescriptors,
   );
   expect(outputs).toEqual([[1], [2]]);
 });

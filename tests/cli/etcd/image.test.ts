@@ -63,7 +63,7 @@ test.each([
   ],
   ["ETCD_START_FROM_SNAPSHOT=no ETCD_INIT_SNAPSHOT_FILENAME=db", { restore: null }],
 ])("the image understands %j", async (words, flags) => {
-  expect(await settingsOf(words)).toMatchObject({ flags, unknownVariables: [] });
+  expect(await settingsOf(words)).toMatchObject({ flags, unknownEnvVariables: [] });
 });
 
 test.each([
@@ -86,7 +86,7 @@ test("outside the image, Bitnami's variables open no port", () => {
   };
   expect(readEtcdSettings([], environment)).toMatchObject({
     flags: { insecure: false, "data-dir": null, "listen-client-urls": [{ host: "localhost" }] },
-    unknownVariables: ["ETCD_CFG_NAME", "ETCD_name"],
+    unknownEnvVariables: ["ETCD_CFG_NAME", "ETCD_name"],
   });
 });
 

@@ -3,7 +3,7 @@ import { formatUrl } from "../../../src/base/config/peers.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { recoveryOrderFromFlags } from "../../../src/cli/etcd/peers/joining-flags.ts";
 import type { LocalMachine } from "../../../src/cli/etcd/peers/machine.ts";
-import { discoverIdentity, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-identity.ts";
+import { discoverOwnNameAndUrls, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-identity.ts";
 import { systemWithClusterSecret } from "../../../src/cli/etcd/secrets.ts";
 import { parseRecoveryOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { SystemNameResolver } from "../../../src/net/dialing/system-names.ts";
@@ -25,7 +25,7 @@ const MACHINE: LocalMachine = {
 };
 
 async function placeOf(args: string, machine: Partial<LocalMachine> = {}): Promise<DiscoveredIdentity> {
-  return discoverIdentity(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), {
+  return discoverOwnNameAndUrls(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), {
     ...MACHINE,
     ...machine,
   });
@@ -65,7 +65,7 @@ test.each([
 });
 
 test("the default data directory does not follow the host name", async () => {
-  const { flags } = await discoverIdentity(readFlags(PATTERN.split(" "), {}), MACHINE);
+  const { flags } = await discoverOwnNameAndUrls(readFlags(PATTERN.split(" "), {}), MACHINE);
   expect(flags["data-dir"]).toEndWith("/default.etcd");
 });
 
@@ -114,7 +114,7 @@ test.each([
 test.each([
   [
     "--replace-cluster=c@7 --survivor=a:b+d",
-    { kind: "force", term: 7, survivor: "a", lostMembers: ["b", "d"] },
+    { kind: "force", term: 7, survivorName: "a", lostMemberNames: ["b", "d"] },
   ],
   ["--replace-cluster=c --restore=f", { kind: "restore", clusterId: "c" }],
   ["--replace-cluster=c", { kind: "empty" }],
@@ -147,7 +147,7 @@ test("SRV records give all members the same names and order, and a failed lookup
     hosts: [],
     search: ["test"],
     ndots: 5,
-    hasOtherNameServices: false,
+    usesMoreThanHostsFileAndDns: false,
     servers: [server.address],
   };
   const targetsOf: LocalMachine["lookUpSrvTargets"] = (service) =>

@@ -6,7 +6,7 @@ import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { type MockApi, mockApi } from "./mock-api.ts";
 
-const IDLE: PlatformReadOptions = { maxAgeMs: Infinity };
+const IDLE: PlatformReadOptions = { maxCacheAgeMs: Infinity };
 const POLLS = 20;
 
 function scale(api: MockApi, replicas: number): void {
@@ -33,15 +33,15 @@ longTest("idle polls make no calls, and see changes of both objects", async () =
   const platform = statefulSetPlatform("kv", api.access);
   await untilQuiet(api, platform);
   scale(api, 5);
-  await waitFor("the size is seen", async () => (await platform.read(IDLE)).wantedSize === 5);
+  await waitFor("the size is seen", async () => (await platform.read(IDLE)).desiredMemberCount === 5);
   await platform.compareAndSwapRecord(null, { clusterId: "a", replaced: [] });
-  expect((await platform.read(IDLE)).record?.clusterId).toBe("a");
+  expect((await platform.read(IDLE)).clusterRecord?.clusterId).toBe("a");
   await untilQuiet(api, platform);
   api.objects.delete("configmaps/kv-cluster");
-  await waitFor("the deletion is seen", async () => (await platform.read(IDLE)).record === null);
+  await waitFor("the deletion is seen", async () => (await platform.read(IDLE)).clusterRecord === null);
 });
 
-longTest.each([[undefined], [{ maxAgeMs: 0 }], [{ maxAgeMs: 1 }]])(
+longTest.each([[undefined], [{ maxCacheAgeMs: 0 }], [{ maxCacheAgeMs: 1 }]])(
   "M9 a read with %j does not rely on a silent watch",
   async (poll) => {
     await using api = await mockApi();
@@ -49,7 +49,7 @@ longTest.each([[undefined], [{ maxAgeMs: 0 }], [{ maxAgeMs: 1 }]])(
     await untilQuiet(api, platform);
     Object.assign(api.objects.get("statefulsets/kv") ?? {}, { spec: { replicas: 5 } });
     await Bun.sleep(5);
-    expect((await platform.read(poll)).wantedSize).toBe(5);
+    expect((await platform.read(poll)).desiredMemberCount).toBe(5);
   },
 );
 
@@ -61,7 +61,7 @@ longTest("a watch that ends misses no change, and opens again with the new token
   await Bun.write(`${api.access.serviceAccountDirectory}/token`, "second");
   api.objects.endWatches();
   scale(api, 5);
-  await waitFor("the size is seen", async () => (await platform.read(IDLE)).wantedSize === 5);
+  await waitFor("the size is seen", async () => (await platform.read(IDLE)).desiredMemberCount === 5);
   await untilQuiet(api, platform);
 });
 
@@ -71,7 +71,7 @@ longTest("under a Role without watches, each poll reads, and the watches back of
   const platform = statefulSetPlatform("kv", api.access);
   for (let size = 0; size < POLLS; size++) {
     scale(api, size);
-    expect((await platform.read(IDLE)).wantedSize).toBe(size);
+    expect((await platform.read(IDLE)).desiredMemberCount).toBe(size);
   }
   expect(api.watchCalls).toBeLessThan(POLLS);
 });

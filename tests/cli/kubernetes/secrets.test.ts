@@ -8,7 +8,7 @@ import { mockApi } from "./mock-api.ts";
 
 const run = (access: ApiAccess): Promise<void> =>
   createSecrets(new KubernetesApi(access), {
-    baseName: "kv",
+    secretNamePrefix: "kv",
     certificateHosts: ["*.kv-headless.storage.svc"],
     wantsPassword: true,
   });

@@ -16,14 +16,18 @@ const unavailable = (text: string): object => ({
 test("each read has the present size and order", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
-  expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, recoveryOrderText: "" });
+  expect(await platform.read()).toMatchObject({
+    desiredMemberCount: 3,
+    clusterRecord: null,
+    recoveryOrderText: "",
+  });
   const annotations = {
     "raftkv/recover": "a:empty",
     "raftkv/archive": "s3://b/p\n--s3-region=r",
   };
   api.objects.set("statefulsets/kv", { metadata: { name: "kv", annotations }, spec: { replicas: 0 } });
   expect(await platform.read()).toMatchObject({
-    wantedSize: 0,
+    desiredMemberCount: 0,
     recoveryOrderText: "a:empty",
     archive: ["s3://b/p", "--s3-region=r"],
   });
@@ -38,14 +42,14 @@ longTest("only a swap from the present record succeeds", async () => {
     await platform.compareAndSwapRecord(null, FIRST),
     await platform.compareAndSwapRecord(null, FIRST),
   ]).toEqual([true, false]);
-  const { record } = await platform.read();
-  expect(record).toEqual({ ...FIRST, version: "1" });
+  const { clusterRecord } = await platform.read();
+  expect(clusterRecord).toEqual({ ...FIRST, version: "1" });
   const next = { clusterId: "c", replaced: ["a", "b"], refused: "c:empty", grownAt: 7 };
   expect([
-    await platform.compareAndSwapRecord(record, next),
-    await platform.compareAndSwapRecord(record, FIRST),
+    await platform.compareAndSwapRecord(clusterRecord, next),
+    await platform.compareAndSwapRecord(clusterRecord, FIRST),
   ]).toEqual([true, false]);
-  expect((await platform.read()).record).toEqual({ ...next, version: "2" });
+  expect((await platform.read()).clusterRecord).toEqual({ ...next, version: "2" });
   api.objects.delete("configmaps/kv-cluster");
   expect(await platform.compareAndSwapRecord({ ...next, version: "2" }, FIRST)).toBeFalse();
 });
@@ -80,14 +84,14 @@ test("a replaced token is used at once", async () => {
   api.token = "second";
   await expect(platform.read()).rejects.toMatchObject(unavailable("Unauthorized"));
   await Bun.write(`${api.access.serviceAccountDirectory}/token`, "second\n");
-  expect((await platform.read()).wantedSize).toBe(3);
+  expect((await platform.read()).desiredMemberCount).toBe(3);
 });
 
 test("the API server needs a certificate for its address or name, from the account's CA", async () => {
   await using api = await mockApi("localhost");
   await expect(statefulSetPlatform("kv", api.access).read()).rejects.toMatchObject(unavailable("ALTNAME"));
   const byName = statefulSetPlatform("kv", { ...api.access, host: "localhost" });
-  expect((await byName.read()).wantedSize).toBe(3);
+  expect((await byName.read()).desiredMemberCount).toBe(3);
   await Bun.write(`${api.access.serviceAccountDirectory}/ca.crt`, (await createCa()).cert);
   await expect(byName.read()).rejects.toMatchObject(unavailable("certificate"));
 });
@@ -101,7 +105,7 @@ longTest("the variables of a proxy are ignored", async () => {
   });
   const script = `
     import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
-    console.log((await statefulSetPlatform("kv", ${JSON.stringify(api.access)}).read()).wantedSize);`;
+    console.log((await statefulSetPlatform("kv", ${JSON.stringify(api.access)}).read()).desiredMemberCount);`;
   const variables = { HTTPS_PROXY: proxy.url.href, https_proxy: proxy.url.href };
   expect(
     await $`${process.execPath} -e ${script}`

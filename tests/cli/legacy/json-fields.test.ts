@@ -3,7 +3,7 @@ import { createHistogram } from "node:perf_hooks";
 import { benchJson } from "../../../src/cli/commands/bench/report.ts";
 import { legacyBenchJsonFields } from "../../../src/cli/legacy/bench-fields.ts";
 import type { BenchResult } from "../../../src/cli/commands/bench/run.ts";
-import { legacySimulateJsonFields } from "../../../src/cli/legacy/swarm.ts";
+import { withLegacySimulationFields } from "../../../src/cli/legacy/swarm.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { logFileName } from "../../../src/engine/storage/server-files.ts";
 import { checksumText } from "../../../src/engine/storage/text-record.ts";
@@ -85,7 +85,7 @@ test("bench has the buckets and the rate of d319305", () => {
 test("simulate has the names of d319305, also for runs that failed", () => {
   const smaller = { settings: { faults: ["crashPoint"] } } as const;
   const json = { faults: { clockDrift: 2 }, violation: { settings: { batchShare: 0 }, smaller } };
-  expect(printed(legacySimulateJsonFields(json))).toEqual({
+  expect(printed(withLegacySimulationFields(json))).toEqual({
     faults: { clockDrift: 2, clockSkew: 2 },
     violation: {
       settings: { batchShare: 0 },

@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import type { GivenOptions } from "../../../src/cli/shared/command.ts";
+import type { RawCommandLineOptions } from "../../../src/cli/shared/command.ts";
 import {
   resolveConnectionTarget,
   type ConnectionTarget,
@@ -10,8 +10,8 @@ const SHELL = { ENDPOINTS: "https://a:1,https://b:1", CACERT: "ca", CERT: "c", K
 const NO_CREDENTIALS = { tlsFiles: null, user: null };
 
 async function resolved(
-  given: GivenOptions,
-  variables: GivenOptions = SHELL,
+  given: RawCommandLineOptions,
+  variables: RawCommandLineOptions = SHELL,
 ): Promise<ConnectionTarget & { remark: string }> {
   using remark = spyOn(terminal, "printNotice").mockResolvedValue();
   using cleanup = new DisposableStack();
@@ -25,7 +25,7 @@ async function resolved(
   };
 }
 
-test.each<[GivenOptions, object]>([
+test.each<[RawCommandLineOptions, object]>([
   [
     { endpoints: "b:1" },
     {
@@ -48,10 +48,10 @@ test.each<[GivenOptions, object]>([
 test("as in etcdctl, an http:// endpoint gets no TLS, and a separate password leaves the name whole", async () => {
   expect(
     await resolved({ endpoints: "http://a:1" }, { CACERT: "ca", USER: "a:b", PASSWORD: "p" }),
-  ).toMatchObject({ tlsFiles: null, user: { userName: "a:b", etcdctlPassword: "p" } });
+  ).toMatchObject({ tlsFiles: null, loginOptions: { userName: "a:b", etcdctlPassword: "p" } });
 });
 
-test.each<[GivenOptions, string]>([
+test.each<[RawCommandLineOptions, string]>([
   [{ address: "a:1", endpoints: "a:1" }, "exclude each other"],
   [{ tls: "d", cacert: "ca" }, "--tls and --cacert exclude"],
   [{ key: "k" }, "--cert and --key belong together"],

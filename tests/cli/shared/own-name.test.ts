@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { loopbackNameWarning } from "../../../src/cli/shared/own-name.ts";
+import { warningIfOwnHostIsLoopback } from "../../../src/cli/shared/own-name.ts";
 
 const PEERS = [
   { id: 0, address: "db1:9001" },
@@ -7,7 +7,7 @@ const PEERS = [
 ];
 
 function warningWith(hosts: Readonly<Record<string, string>>): Promise<string | null> {
-  return loopbackNameWarning(0, PEERS, async (host) => {
+  return warningIfOwnHostIsLoopback(0, PEERS, async (host) => {
     const address = hosts[host];
     if (address === undefined) throw new Error("ENOTFOUND");
     return { address };

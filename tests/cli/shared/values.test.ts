@@ -4,7 +4,7 @@ import {
   memberListReader,
   dialAddressesReader,
   timeoutMsReader,
-  seedListReader,
+  seedAddressListReader,
 } from "../../../src/cli/shared/values.ts";
 
 test("a time has units, and is seconds without one", () => {
@@ -29,7 +29,7 @@ test("a time has units, and is seconds without one", () => {
 test("an address may be a URL, also in a list", () => {
   expect(dialAddressesReader.read("http://a:1/, HTTPS://[::1]:2,b:3")).toEqual(["a:1", "[::1]:2", "b:3"]);
   expect(memberListReader.read("0=http://a:1")).toEqual([{ id: 0, address: "a:1" }]);
-  expect(seedListReader.read("http://a:1")).toEqual([{ id: null, address: "a:1" }]);
+  expect(seedAddressListReader.read("http://a:1")).toEqual([{ id: null, address: "a:1" }]);
   for (const bad of ["ftp://a:1", "http://a", "http://a:1/2", "a:1/"])
     expect(dialAddressesReader.read(bad)).toBeNull();
 });

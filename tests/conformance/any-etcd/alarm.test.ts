@@ -1,10 +1,10 @@
 /** The alarms of one server, whose disk and leader the tests control. */
 import { afterEach, expect, test } from "bun:test";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { alarmMethod, type AlarmContext } from "../../../src/api/etcd/cluster/alarm-service.ts";
-import { ResponseHeaders } from "../../../src/api/etcd/header.ts";
+import { createAlarmMethod, type AlarmContext } from "../../../src/api/etcd/cluster/alarm-service.ts";
+import { ResponseHeaderEncoder } from "../../../src/api/etcd/header.ts";
 import { closeAll, onCleanUp, startServer } from "../../net/grpc/serving.ts";
 import { EVERY_RIGHT } from "../../api/every-right.ts";
 import { EtcdApi } from "./etcd-api.ts";
@@ -16,16 +16,16 @@ const NO_ALARMS = Buffer.alloc(0);
 
 async function clientOf(diskFull: boolean, leadersAnswer: Buffer | null): Promise<EtcdApi> {
   const context: Partial<Record<keyof AlarmContext, unknown>> = {
-    headers: new ResponseHeaders("cluster", 1, () => 1),
-    members: { memberIdOf: legacyMemberId, serverIdOf: () => null },
+    headerEncoder: new ResponseHeaderEncoder("cluster", 1, () => 1),
+    members: { toEtcdMemberId: legacyMemberId, fromEtcdMemberId: () => null },
     machine: new KvStateMachine(),
     node: { status: () => ({ id: 1, diskFull }), health: { stallCause: null } },
-    rights: EVERY_RIGHT,
+    authorizer: EVERY_RIGHT,
     access: { waitForRestartCatchUp: async () => {}, registerLeaderHandler: () => async () => leadersAnswer },
     hasLeader: () => true,
-    queue: new TurnQueue(),
+    queue: new FairScheduler(),
   };
-  const { port } = await startServer(Object.fromEntries([alarmMethod(context as AlarmContext)]));
+  const { port } = await startServer(Object.fromEntries([createAlarmMethod(context as AlarmContext)]));
   const client = new EtcdApi(`127.0.0.1:${port}`);
   onCleanUp(() => client.close());
   return client;

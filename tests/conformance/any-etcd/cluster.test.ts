@@ -159,7 +159,7 @@ onlyRaftKv.test("a server at the address of two members answers only for itself"
     // As an earlier release, which does not ask who answers before it sends.
     Object.assign(
       PLAIN_AUTHENTICATOR.dialer.withCredentials(() => []),
-      { expectingMember: () => PLAIN_AUTHENTICATOR.privilegedDialer },
+      { withExpectedMember: () => PLAIN_AUTHENTICATOR.privilegedDialer },
     ),
   );
   transport.setPeers([0, 1].map((id) => ({ id, address: "", voter: true })));

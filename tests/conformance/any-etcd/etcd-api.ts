@@ -9,7 +9,7 @@ import {
 } from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
 import { join } from "node:path";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 
 const definitions = loadSync(["rpc.proto", "lock.proto", "election.proto"], {
   includeDirs: [join(import.meta.dir, "../../../proto/etcd")],
@@ -340,7 +340,7 @@ export function prefix(text: string): { readonly key: Buffer; readonly range_end
 function methodOf(method: string): ServiceDefinition[string] {
   const [service = "", name = ""] = method.split("/");
   const definition = definitions[`${PACKAGES[service] ?? "etcdserverpb"}.${service}`] as ServiceDefinition;
-  return defined(definition[name], method);
+  return requireDefined(definition[name], method);
 }
 
 function metadataOf(entries: Readonly<Record<string, string>>): Metadata {

@@ -1,7 +1,7 @@
 /** The service KV, bad requests, and what clients ask about the cluster. With ETCD=host:port, the tests judge a real etcd. */
 import { Client, credentials } from "@grpc/grpc-js";
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
@@ -194,7 +194,7 @@ onlyRaftKv.test("I1: the original API refuses to read a value that is not text",
   await client.call("KV/Put", { key: bytes("binary"), value });
   const server = cluster.deployment.server(0);
   const get = (): ReturnType<typeof server.call<"Get">> =>
-    server.call("Get", { arg: encodeText("binary"), consistency: "LINEARIZABLE" }, 20_000);
+    server.call("Get", { arg: encodeWtf8("binary"), consistency: "LINEARIZABLE" }, 20_000);
   expect(await get()).toMatchObject({
     error: "the value is not UTF-8 text; clients of etcd can read it",
     code: "FAILED_PRECONDITION",
@@ -202,7 +202,7 @@ onlyRaftKv.test("I1: the original API refuses to read a value that is not text",
   const { kvs } = await client.call("KV/Range", { key: bytes("binary") });
   expect(kvs[0]?.value).toEqual(value);
   await client.put("binary", "ä");
-  expect(await get()).toMatchObject({ code: "OK", value: encodeText("ä") });
+  expect(await get()).toMatchObject({ code: "OK", value: encodeWtf8("ä") });
 });
 
 onlyRaftKv.longTest(

@@ -5,7 +5,7 @@ import { ClientStream } from "../../../src/net/grpc/client/client-stream.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { Metadata } from "../../../src/net/grpc/metadata.ts";
-import { WILL_RETRY_HEADER } from "../../../src/api/etcd/locks/queue.ts";
+import { FRONTEND_WILL_RETRY_HEADER } from "../../../src/api/etcd/locks/queue.ts";
 import { LinkProxy } from "../../system/chaos/link-proxy.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
@@ -131,7 +131,7 @@ onlyRaftKv.test("a client keeps its place while its frontend has no connection",
     stream.call.send(frameMessage(request), true);
   };
   wait(direct, []);
-  wait(relayed, [[WILL_RETRY_HEADER, "1"]]);
+  wait(relayed, [[FRONTEND_WILL_RETRY_HEADER, "1"]]);
   await queueHas("relayed", 3);
   await link.close();
   connection.close();

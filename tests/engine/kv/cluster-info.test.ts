@@ -27,7 +27,7 @@ test("S5: attributes of members and alarms survive a snapshot, and take no revis
   ]);
   const restored = machineFrom(sectionsOf(machine), machine.appliedIndex);
   expect(restored.clusterInfo.members.get(3)).toEqual({ name: "\xc3\xa9", peerUrls: ["http://a:1"] });
-  expect(restored.clusterInfo.isOutOfSpace).toBeTrue();
+  expect(restored.clusterInfo.hasOutOfSpaceAlarm).toBeTrue();
   expect(stateDigest(restored)).toBe(stateDigest(machine));
   expect(restored.revision).toBe(1);
 });

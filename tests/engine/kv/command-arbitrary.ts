@@ -2,10 +2,10 @@ import * as fc from "fast-check";
 import type { ByteString } from "../../../src/base/byte-string.ts";
 import type {
   Command,
-  CommandIds,
+  DeduplicationIds,
   PutCommand,
   PutManyCommand,
-  RoutedCall,
+  RetryIds,
 } from "../../../src/engine/kv/commands/command.ts";
 import type { RangeOperation } from "../../../src/engine/kv/txn/transaction.ts";
 
@@ -44,14 +44,14 @@ export function putMany(
   return { kind: "putMany", writes: writes.map(([key, value]) => ({ key, value })), ...namesOf(ids) };
 }
 
-function namesOf({ request, routed }: Ids): CommandIds {
+function namesOf({ request, routed }: Ids): DeduplicationIds {
   return {
     request: request === undefined ? null : { clientId: request[0], requestId: request[1] },
     routed: routed === undefined ? null : routedCall(...routed),
   };
 }
 
-export function routedCall(routerId: number, routerCall: number, pending = 1): RoutedCall {
+export function routedCall(routerId: number, routerCall: number, pending = 1): RetryIds {
   return { routerId, routerCall, pending };
 }
 
@@ -63,7 +63,7 @@ export const anyBytes: fc.Arbitrary<ByteString> = fc.oneof(
 
 const few = fc.integer({ min: 0, max: 3 });
 
-const collidingCall: fc.Arbitrary<RoutedCall> = fc
+const collidingCall: fc.Arbitrary<RetryIds> = fc
   .record({
     routerId: few,
     routerCall: fc.integer({ min: 1, max: 12 }),

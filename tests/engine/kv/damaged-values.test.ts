@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import {
-  repairableOrThrow,
+  asRepairableDamageOrRethrow,
   DamagedValues,
   type ValueIdentity,
 } from "../../../src/engine/kv/damaged-values.ts";
@@ -16,18 +16,18 @@ test("G6: a reader waits for a damaged value until its search is abandoned", () 
   const values = new DamagedValues();
   values.onDamageFound = () => {};
   const damaged = values.recordDamage(1, VALUE, "bad checksum");
-  expect(damaged).toMatchObject({ versionId: 1, identity: VALUE, copySearchState: "sought" });
-  expect(repairableOrThrow(damaged)).toBe(damaged);
+  expect(damaged).toMatchObject({ versionId: 1, identity: VALUE, intactCopySearchState: "sought" });
+  expect(asRepairableDamageOrRethrow(damaged)).toBe(damaged);
   values.abandonRepairs();
-  expect(damaged.copySearchState).toBe("abandoned");
+  expect(damaged.intactCopySearchState).toBe("abandoned");
   // Without `void`, toThrow would accept an error that is returned.
-  expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
+  expect(() => void asRepairableDamageOrRethrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: a reader does not wait in a store that is not repaired", () => {
   const damaged = new DamagedValues().recordDamage(1, VALUE, "bad checksum");
-  expect(damaged.copySearchState).toBe("abandoned");
-  expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
+  expect(damaged.intactCopySearchState).toBe("abandoned");
+  expect(() => void asRepairableDamageOrRethrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: an entry names the damaged value that it waits for, until a copy arrives", () => {
@@ -41,10 +41,10 @@ test("G6: an entry names the damaged value that it waits for, until a copy arriv
   const success = [{ kind: "delete", range: FULL_KEY_RANGE, wantsFormer: false }] as const;
   const operation = { kind: "transaction", compare, success, failure: [] } as const;
   expect(machine.beginApply(2, { kind: "operation", operation, request: null, routed: null })).toBeNull();
-  expect(machine.blockingDamagedValue).toBe(damaged);
+  expect(machine.damagedValueBlockingApply).toBe(damaged);
   expect(values.acceptIntactCopy(damaged, Buffer.from("v"))).toBe(true);
   while (machine.isApplying) machine.resumeApply();
-  expect([machine.blockingDamagedValue, machine.keyCount]).toEqual([null, 0]);
+  expect([machine.damagedValueBlockingApply, machine.keyCount]).toEqual([null, 0]);
 });
 
 test("a copy for a repair must match both the revision and the checksum", () => {

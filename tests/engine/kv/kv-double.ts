@@ -1,4 +1,4 @@
-import { writesOf, type Command, type RoutedCall } from "../../../src/engine/kv/commands/command.ts";
+import { nativePutsOf, type Command, type RetryIds } from "../../../src/engine/kv/commands/command.ts";
 
 type Result = "applied" | "repeated" | "expired";
 
@@ -25,7 +25,7 @@ export class KvDouble {
       this.#remember(index, routed);
     }
     if (this.#repeatsRequest(index, command)) return "repeated";
-    for (const { key, value } of writesOf(command)) this.#set(key, value);
+    for (const { key, value } of nativePutsOf(command)) this.#set(key, value);
     this.data = this.data.toSorted(([a], [b]) => (a < b ? -1 : 1));
     return "applied";
   }
@@ -47,7 +47,7 @@ export class KvDouble {
     return false;
   }
 
-  #refusal({ routerId, routerCall }: RoutedCall): Result | null {
+  #refusal({ routerId, routerCall }: RetryIds): Result | null {
     if (this.calls.some((call) => call.routerId === routerId && call.routerCall === routerCall)) {
       return "repeated";
     }
@@ -57,7 +57,7 @@ export class KvDouble {
     return routerCall <= session.forgotten ? "expired" : null;
   }
 
-  #remember(index: number, { routerId, routerCall, pending }: RoutedCall): void {
+  #remember(index: number, { routerId, routerCall, pending }: RetryIds): void {
     const former = this.sessions.find((each) => each.routerId === routerId);
     this.#use({
       routerId,

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { brotliDecompressSync } from "node:zlib";
 import { MAX_RESULT_KEYS, withResultLimit } from "../../../src/engine/kv/commands/admission.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
-import type { OperationCommand } from "../../../src/engine/kv/commands/command.ts";
-import { singleKey } from "../../../src/engine/kv/key-range.ts";
+import type { EtcdWriteCommand } from "../../../src/engine/kv/commands/command.ts";
+import { singleKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { machineAfter } from "./machines.ts";
@@ -19,7 +19,7 @@ for (const commit of ["08cada9", "afa4fc6c", "95f98a20"]) {
   });
 }
 
-function transaction(success: readonly KvOperation[]): OperationCommand {
+function transaction(success: readonly KvOperation[]): EtcdWriteCommand {
   return { kind: "operation", operation: { kind: "transaction", compare: [], success, failure: [] }, ...IDS };
 }
 
@@ -34,7 +34,7 @@ test("D1: an entry may have more operations and a larger result than this server
 
 test("D1: reads of single keys do not count against the result limit", () => {
   const machine = machineAfter([{ kind: "put", key: "a", value: "v", ...IDS }]);
-  const command = transaction([ALL_KEYS, { ...ALL_KEYS, range: singleKey("a") }]);
+  const command = transaction([ALL_KEYS, { ...ALL_KEYS, range: singleKeyRange("a") }]);
   expect(machine.apply(2, { ...command, maxResultKeys: 1 }).kind).toBe("applied");
 });
 

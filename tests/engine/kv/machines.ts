@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import type { Command, RoutedCall } from "../../../src/engine/kv/commands/command.ts";
+import type { Command, RetryIds } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { KvState } from "../../../src/engine/kv/state/kv-state.ts";
 import type { DuplicateStatus, RetrySessions } from "../../../src/engine/kv/retries/sessions.ts";
@@ -7,8 +7,8 @@ import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { scan } from "./scan.ts";
 
 /** Decides on a call, and remembers it if it is new. */
-export function admit(sessions: RetrySessions, index: number, call: RoutedCall): DuplicateStatus {
-  const admission = sessions.duplicateStatus(call);
+export function admit(sessions: RetrySessions, index: number, call: RetryIds): DuplicateStatus {
+  const admission = sessions.checkForDuplicate(call);
   if (admission === "new") sessions.remember(index, call, null);
   return admission;
 }
@@ -43,7 +43,7 @@ export function inOrder(entries: ReadonlyMap<string, string>): [key: string, val
 }
 
 export function sectionsOf(machine: KvStateMachine): readonly string[] {
-  const frozen = machine.freeze();
+  const frozen = machine.openFrozenView();
   const sections = [...frozen.sections()];
   frozen.release();
   return sections;
@@ -52,7 +52,7 @@ export function sectionsOf(machine: KvStateMachine): readonly string[] {
 /** Loads the sections, none of which may be refused. */
 export function loaded(sections: Iterable<string>, appliedIndex: number): KvState {
   const loader = new KvStateLoader(appliedIndex);
-  for (const section of sections) expect(loader.add(section)).toBeNull();
+  for (const section of sections) expect(loader.loadSectionOrReturnError(section)).toBeNull();
   const state = loader.finish();
   if (state === null) throw new Error("sections are missing");
   return state;

@@ -95,21 +95,23 @@ describe("the same log", () => {
         const double = new KvDouble(size);
         for (const [i, command] of log.entries()) {
           const { routed } = command;
-          const isNew = routed === null || window.sessions.duplicateStatus(routed) === "new";
-          if (isNew) window.checkDuplicateAndRecord(i + 1, command);
+          const isNew = routed === null || window.sessions.checkForDuplicate(routed) === "new";
+          if (isNew) window.isDuplicateElseRecord(i + 1, command);
           if (isNew && routed !== null) window.sessions.remember(i + 1, routed, null);
           double.apply(i + 1, command);
         }
-        const requests = [...window.freeze().requests].map(([name, { logIndex }]) => ({
+        const requests = [...window.frozenCopy().requests].map(([name, { logIndex }]) => ({
           name,
           index: logIndex,
         }));
         expect(requests).toEqual(double.requests.map(({ name, index }) => ({ name, index })));
-        const calls = [...window.sessions.freeze().calls].map(([, { routerId, routerCall, logIndex }]) => {
-          return { routerId, routerCall, index: logIndex };
-        });
+        const calls = [...window.sessions.frozenCopy().calls].map(
+          ([, { routerId, routerCall, logIndex }]) => {
+            return { routerId, routerCall, index: logIndex };
+          },
+        );
         expect(calls).toEqual(double.calls);
-        const sessions = [...window.sessions.freeze().sessions].map(
+        const sessions = [...window.sessions.frozenCopy().sessions].map(
           ([routerId, { lowestPendingCall, highestEvictedCall }]) => {
             return { routerId: Number(routerId), pending: lowestPendingCall, forgotten: highestEvictedCall };
           },
@@ -161,7 +163,7 @@ test("the counts for metrics go on when a snapshot replaces the state", () => {
   const machine = machineAfter([put("a", "1"), put("a", "2")]);
   machine.restore(loaded(sectionsOf(machine), 2));
   applyAll(machine, [put("b", "3")]);
-  expect(machine.store.counts).toMatchObject({ puts: 3, putBytes: 6 });
+  expect(machine.store.counts).toMatchObject({ puts: 3, totalBytesPut: 6 });
 });
 
 test("I4: a transaction of many puts takes many steps", () => {

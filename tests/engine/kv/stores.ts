@@ -1,6 +1,6 @@
 /** Reads a store at once, and makes versions without a log. */
 import type { KeyRange } from "../../../src/engine/kv/key-range.ts";
-import { NO_LEASE, type KeyVersion, type LiveVersion } from "../../../src/engine/kv/key-version.ts";
+import { NO_LEASE, type KeyVersion, type KeyVersionWithValue } from "../../../src/engine/kv/key-version.ts";
 import { readRange, revisionRefusal } from "../../../src/engine/kv/txn/range-read.ts";
 import { runAllSteps, WorkBudget } from "../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
@@ -15,18 +15,25 @@ export interface Pair extends KeyVersionMetadata {
   readonly value: string;
 }
 
-export function pairOf({ key, value, createRevision, modRevision, version, lease }: LiveVersion): Pair {
+export function pairOf({
+  key,
+  value,
+  createRevision,
+  modRevision,
+  version,
+  lease,
+}: KeyVersionWithValue): Pair {
   return { key, value, createRevision, modRevision, version, lease };
 }
 
 export function listOf(pairs: readonly Pair[]): VersionList {
   const store = new RevisionStore();
   for (const { lease } of pairs) if (lease !== NO_LEASE) store.leases.grant(lease, 1);
-  const ids = pairs.map((pair) => store.writer.restoreVersion(pair.key, pair, pair.value, false));
+  const ids = pairs.map((pair) => store.writer.addLoadedVersion(pair.key, pair, pair.value, false));
   return new VersionList(store, ids);
 }
 
-export function versionOf(key: string, value: string, modRevision: number): LiveVersion {
+export function versionOf(key: string, value: string, modRevision: number): KeyVersionWithValue {
   return listOf([{ key, value, createRevision: 1, modRevision, version: 1, lease: NO_LEASE }]).at(0);
 }
 
@@ -58,11 +65,13 @@ export function changesFrom({ history, revision }: RevisionStore, first: number)
 }
 
 export function changesIn(store: RevisionStore, range: KeyRange, since: number): readonly KeyVersion[] {
-  const changes = [...store.changesOf(range, since, paceOf(store))].filter((change) => change !== null);
+  const changes = [...store.changeNumbersInKeyRange(range, since, paceOf(store))].filter(
+    (change) => change !== null,
+  );
   return changes.map((change) => store.version(store.history.versionIdOf(change)));
 }
 
 /** Frees and collects all that can be. */
 export function tidy(store: RevisionStore): void {
-  while (store.reclaimer.reclaimStep(true) !== null);
+  while (store.spaceReclaimer.reclaimStep(true) !== null);
 }

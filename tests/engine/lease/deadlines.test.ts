@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { DeadlineHeap, type DeadlineItem } from "../../../src/engine/lease/deadlines.ts";
 
@@ -9,7 +9,7 @@ test("the earliest deadline is first after any additions, moves and removals", (
   const items = Array.from({ length: 20 }, () => ({ dueAtMs: 0, heapIndex: -1 }));
   const present = new Set<DeadlineItem>();
   for (let step = 0; step < 2000; step++) {
-    const item = defined(items[random.int(0, items.length - 1)], "an item");
+    const item = requireDefined(items[random.int(0, items.length - 1)], "an item");
     if (random.int(0, 2) === 0) {
       deadlines.delete(item);
       present.delete(item);

@@ -121,10 +121,10 @@ test("W5: a renewal waits for entries only if its lease is missing, or one of th
   for (const id of [7n, 8n]) leader.grant(id, 2);
   leader.waiting = [];
   leader.put({ kind: "put", key: "k", value: "v", ...NO_IDS });
-  expect(leader.leases.canRenewWithoutApplying([8n])).toBe(true);
+  expect(leader.leases.canRenewBeforeLogIsApplied([8n])).toBe(true);
   leader.put({ kind: "revokeLease", lease: 8n, ...NO_IDS });
   leader.grant(9n, 2);
-  expect([7n, 8n, 9n].map((id) => leader.leases.canRenewWithoutApplying([7n, id]))).toEqual([
+  expect([7n, 8n, 9n].map((id) => leader.leases.canRenewBeforeLogIsApplied([7n, id]))).toEqual([
     true,
     false,
     false,

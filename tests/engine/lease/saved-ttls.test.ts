@@ -158,10 +158,10 @@ test("a snapshot has the times as they were when it began", async () => {
   leader.grant(7n, 900);
   await leader.clock.advance(31_000);
   const before = { ...leader.machine.store.leases.get(7n) };
-  const frozen = leader.machine.freeze();
+  const frozen = leader.machine.openFrozenView();
   await leader.renew(7n);
   const loader = new KvStateLoader(frozen.appliedIndex);
-  for (const section of frozen.sections()) expect(loader.add(section)).toBeNull();
+  for (const section of frozen.sections()) expect(loader.loadSectionOrReturnError(section)).toBeNull();
   expect(before).toMatchObject({ grantIndex: 2, remainingSeconds: 870 });
   expect(loader.finish()?.store.leases.get(7n)).toMatchObject(before);
 });

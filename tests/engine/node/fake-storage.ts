@@ -1,4 +1,4 @@
-import { assert, defined } from "../../../src/base/assert.ts";
+import { assert, requireDefined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
@@ -18,7 +18,7 @@ import type { VirtualClock } from "./virtual-clock.ts";
 import type { FrozenSegment } from "../../../src/engine/kv/store/frozen-store.ts";
 import { SegmentLoader } from "../../../src/engine/kv/store/segment-loader.ts";
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
-import type { SpoolFile } from "../../../src/engine/kv/store/spool.ts";
+import type { BackingFileReader } from "../../../src/engine/kv/store/spool.ts";
 import { SEGMENT_PARTS } from "../../../src/engine/kv/store/value-segment.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
@@ -72,7 +72,7 @@ export class FakeStorage implements Storage {
     return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
   }
 
-  firstIndexWithinBytes(index: number, maxBytes: number): number {
+  oldestIndexWithinBytesOf(index: number, maxBytes: number): number {
     const newestFirst = this.entries.filter((entry) => entry.index <= index).toReversed();
     let bytes = 0;
     return (newestFirst.find((entry) => (bytes += entryByteLength(entry)) > maxBytes) ?? this.base).index + 1;
@@ -82,16 +82,16 @@ export class FakeStorage implements Storage {
     return null;
   }
 
-  async verifyNextWrittenChunk(): Promise<number> {
+  async continueVerifyingCheckpoint(): Promise<number> {
     return this.snapshotInfo?.position.index ?? 0;
   }
 
-  async writeBack(): Promise<void> {}
+  async flushDirtySegmentPages(): Promise<void> {}
 
   /** The values stay in memory. */
-  async spill(segments: SegmentSet): Promise<void> {
-    segments.takeUnused();
-    segments.takeUnwritten();
+  async writeBufferedSegmentData(segments: SegmentSet): Promise<void> {
+    segments.takeClosableSegments();
+    segments.claimSegmentsToFlush();
   }
 
   lookUpCopyOfDamagedValue(): "none" {
@@ -117,7 +117,7 @@ export class FakeStorage implements Storage {
       hardState,
       snapshot: snapshot === null ? null : load(snapshot),
       log: { base, entries: [...entries] },
-      repairMessages: [],
+      descriptionsOfRepairs: [],
       // A new server has served nothing, so it asks for no read index besides those of the test.
       committed: { index: 0, coversServed: hardState.currentTerm === 0 },
     };
@@ -129,7 +129,7 @@ export class FakeStorage implements Storage {
       await this.#pass(this.delayMs);
       if (this.fails) throw new RaftKvError("io", "fsync failed");
       if (!this.full) break;
-      await defined(this.diskSpace, "a process runs").waitToRetryWrite(this.fullError);
+      await requireDefined(this.diskSpace, "a process runs").waitToRetryWrite(this.fullError);
     }
     this.hardState = persist.hardState ?? this.hardState;
     for (const write of persist.writes) this.#write(write);
@@ -212,7 +212,7 @@ export class FakeStorage implements Storage {
   /** Returns the position of the entry at `index`. */
   #positionAt(index: number): LogPosition {
     if (index <= this.base.index) return this.base;
-    const { term } = defined(this.entries[index - this.base.index - 1], `no entry ${index}`);
+    const { term } = requireDefined(this.entries[index - this.base.index - 1], `no entry ${index}`);
     return { index, term };
   }
 
@@ -267,20 +267,20 @@ function load({ info, bytes }: SnapshotFile): SnapshotContent {
   const [configuration = "", segments = "", ...sections] = new TextDecoder().decode(bytes).split("\n");
   const loader = new KvStateLoader(info.position.index);
   for (const section of sections) {
-    const wrong = loader.add(section);
+    const wrong = loader.loadSectionOrReturnError(section);
     if (wrong !== null) throw new RaftKvError("corruption", wrong);
   }
-  const state = defined(loader.finish(), "a whole state");
+  const state = requireDefined(loader.finish(), "a whole state");
   const { segmentList } = loader;
   const encoded: readonly (readonly string[])[] = JSON.parse(segments);
   for (const [at, segmentInfo] of segmentList?.segments.entries() ?? []) {
-    const [keys, values] = defined(encoded[at], "a segment");
-    const segmentLoader = new SegmentLoader(state.store, segmentInfo, segmentList?.historyStart ?? 0);
-    segmentLoader.loadRecords(Buffer.from(keys ?? "", "base64"));
+    const [keys, values] = requireDefined(encoded[at], "a segment");
+    const segmentLoader = new SegmentLoader(state.store, segmentInfo, segmentList?.oldestChangeRevision ?? 0);
+    segmentLoader.loadRecordsAndCountBytes(Buffer.from(keys ?? "", "base64"));
     segmentLoader.segment.keys.file = fileOf(keys);
     segmentLoader.segment.values.file = fileOf(values);
   }
-  state.store.restoreRevisions(state.store.revision, state.store.compactedRevision);
+  state.store.setRevisionsAfterLoad(state.store.revision, state.store.compactedRevision);
   const file = { size: bytes.length, checksum: Bun.hash.crc32(bytes) };
   return {
     clusterId: "test",
@@ -300,7 +300,7 @@ function encodeSegment({ segment, info }: FrozenSegment): readonly string[] {
   });
 }
 
-function fileOf(base64 = ""): SpoolFile {
+function fileOf(base64 = ""): BackingFileReader {
   const bytes = Buffer.from(base64, "base64");
   return {
     readInto: (target, at, length, offset) => void bytes.copy(target, at, offset, offset + length),

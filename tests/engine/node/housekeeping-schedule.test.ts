@@ -30,7 +30,7 @@ test("an idle leader sends each heartbeat on time, and its members do their chor
   const heartbeats = cluster.record("appendEntries");
   const chores = [0, 0, 0];
   for (const [id, node] of cluster.nodes)
-    node.observe({ afterTurn: () => (chores[id] = (chores[id] ?? 0) + 1) });
+    node.addObserver({ afterTurn: () => (chores[id] = (chores[id] ?? 0) + 1) });
   await cluster.clock.advance(2000);
   expect([heartbeats.length, chores]).toEqual([80, [2, 2, 2]]);
 });

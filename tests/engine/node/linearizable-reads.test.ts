@@ -2,11 +2,11 @@
 import { expect, mock, test } from "bun:test";
 import {
   LinearizableReads,
-  requireReady,
+  requireReadyToRead,
   type ReadReadiness,
   type LinearizableReadsDependencies,
 } from "../../../src/engine/node/linearizable-reads.ts";
-import type { NodeMeter } from "../../../src/engine/node/node-parts.ts";
+import type { NodeMetricsRecorder } from "../../../src/engine/node/node-parts.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
 import type { ReadIndexOutcome } from "../../../src/engine/raft/batch.ts";
 import type { RaftStatus } from "../../../src/engine/raft/status.ts";
@@ -19,7 +19,7 @@ class Server extends FakeContext {
   readonly requests: ((reply: PeerReply) => void)[] = [];
   readonly accepted: number[] = [];
   readonly learnCommitted = mock();
-  readonly meter: Partial<NodeMeter> = { recordConfirmedRead: mock(), recordFailedRead: mock() };
+  readonly meter: Partial<NodeMetricsRecorder> = { recordConfirmedRead: mock(), recordFailedRead: mock() };
   readonly reads = new LinearizableReads({
     clock: this.clock,
     raft: {
@@ -27,7 +27,7 @@ class Server extends FakeContext {
       learnCommitted: this.learnCommitted,
       termAt: () => 1,
       readIndexWithoutHeartbeat: () => null,
-      markAwaitedByFollower: () => false,
+      markEntryAwaitedByFollower: () => false,
       requestReadIndex: (id) => {
         if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
         this.accepted.push(id);
@@ -40,7 +40,7 @@ class Server extends FakeContext {
     appliedIndex: () => 0,
     maxPendingReads: 2,
     wake: this.wake,
-    meter: this.meter as NodeMeter,
+    meter: this.meter as NodeMetricsRecorder,
   });
 
   turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadIndexOutcome[]): void {
@@ -137,7 +137,7 @@ test("P12: the lowest read index counts, because the no-op of an earlier leader 
   server.turn({ currentTerm: 2, leaderId: 2 });
   void server.read();
   server.reply(5);
-  expect(server.reads.lowestReadIndex).toBe(5);
+  expect(server.reads.lowestReadIndexSinceStartup).toBe(5);
 });
 
 test("a server counts its own failed reads, but not the ReadIndex requests that it refuses", async () => {
@@ -174,7 +174,7 @@ test.each<[ReadReadiness, string]>([
   [{ kind: "stopping" }, "unavailable"],
   [{ kind: "unavailable", why: "" }, "unavailable"],
 ])("a read that ends as %j is the error %s", (readiness, code) => {
-  expect(() => requireReady(readiness)).toThrow(expect.objectContaining({ code }));
+  expect(() => requireReadyToRead(readiness)).toThrow(expect.objectContaining({ code }));
 });
 
 test.each([

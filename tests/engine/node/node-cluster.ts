@@ -3,7 +3,7 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import { FIRST_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { Capacity } from "../../../src/engine/node/maintenance/capacity.ts";
+import { StoreCapacity } from "../../../src/engine/node/maintenance/capacity.ts";
 import { Compactor } from "../../../src/engine/node/maintenance/compactor.ts";
 import { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
@@ -104,7 +104,7 @@ export class NodeCluster {
         maxBatchEntries: 100,
         maxBatchBytes: 1_000_000,
         maxInflight: 4,
-        maxCommittedPerBatch: 50,
+        maxEntriesPerApplyBatch: 50,
         // Server 0 is always first, so tests know who leads.
         randomInt: (min, max) => Math.min(max, min + id * 5),
         ...this.#raftOptions,
@@ -224,7 +224,7 @@ export class NodeCluster {
     const reaches = (to: MemberId): boolean => !this.#isolated.has(from) && !this.#isolated.has(to);
     let peers: Configuration = [];
     return {
-      openIdleConnection: () => () => {},
+      connectToDetectPeerExit: () => () => {},
       sinceProgressMs: () => this.sinceProgressMs,
       setPeers: (latest) => {
         peers = latest;
@@ -305,5 +305,5 @@ export async function fill(
 export function compactorOf(machine: KvStateMachine, history: HistoryLimits): Compactor {
   const config = { ...defaultConfig(), history };
   const actions = { propose: () => Promise.resolve(), freeCompactedVersions: () => Promise.resolve() };
-  return new Compactor(machine, config, new Capacity(0, machine, config, actions));
+  return new Compactor(machine, config, new StoreCapacity(0, machine, config, actions));
 }

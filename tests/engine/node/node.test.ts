@@ -32,7 +32,7 @@ describe("the driver", () => {
     const cluster = await withLeader(1);
     const node = cluster.node(0);
     const calls: string[] = [];
-    node.observe({
+    node.addObserver({
       beforeTurn: () => calls.push(`before ${node.health.keyCount}`),
       afterTurn: () => calls.push(`after ${node.health.keyCount}`),
     });

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { PendingRpcs } from "../../../src/engine/node/pending-rpcs.ts";
+import { PendingIncomingRpcs } from "../../../src/engine/node/pending-rpcs.ts";
 import { accepted } from "../raft/raft-values.ts";
 
 test("I3: requests get their own replies in any order, and count against the limit until then", async () => {
-  const rpcs = new PendingRpcs(2);
+  const rpcs = new PendingIncomingRpcs(2);
   const ids: number[] = [];
   const ask = () =>
     rpcs

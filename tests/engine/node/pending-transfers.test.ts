@@ -3,7 +3,13 @@ import { PendingLeaderTransfers } from "../../../src/engine/node/pending-transfe
 import type { RaftStatus } from "../../../src/engine/raft/status.ts";
 import { FakeContext } from "./fake-context.ts";
 
-const TRANSFERRING = { id: 0, role: "leader", currentTerm: 1, leaderId: 0, transferTo: 1 } as RaftStatus;
+const TRANSFERRING = {
+  id: 0,
+  role: "leader",
+  currentTerm: 1,
+  leaderId: 0,
+  leaderTransferTarget: 1,
+} as RaftStatus;
 
 test.each<[string, Partial<RaftStatus>, unknown]>([
   ["fails when the leader gives up", {}, { kind: "failed" }],
@@ -30,7 +36,7 @@ test.each<[string, Partial<RaftStatus>, unknown]>([
     node.clock,
   );
   const outcome = transfers.begin(1, 100);
-  transfers.settleFinished({ ...TRANSFERRING, transferTo: null, ...changes });
+  transfers.resolveFinishedTransfers({ ...TRANSFERRING, leaderTransferTarget: null, ...changes });
   expect(await node.outcomeOf(outcome, 99)).toEqual(expected);
   if (expected === "pending") expect(await node.outcomeOf(outcome, 1)).toEqual({ kind: "failed" });
   expect(node.clock.timerCount).toBe(0);

@@ -7,7 +7,7 @@ async function after(roundTripMs: number) {
   const clock = new VirtualClock();
   const wake = mock();
   const pipeline = new AppendPacer(clock, wake);
-  const ended = pipeline.recordSend();
+  const ended = pipeline.startTrackingMessage();
   await clock.advance(roundTripMs);
   ended(true);
   return { clock, wake, pipeline };
@@ -15,7 +15,7 @@ async function after(roundTripMs: number) {
 
 test("a message to a near member is due only when no reply has been quick for half a second", async () => {
   const { clock, pipeline } = await after(2);
-  pipeline.recordSend();
+  pipeline.startTrackingMessage();
   await clock.advance(499);
   expect(pipeline.canPipelineNow()).toBe(false);
   await clock.advance(1);
@@ -24,7 +24,7 @@ test("a message to a near member is due only when no reply has been quick for ha
 
 test("a message to a distant member is due after a hundredth of the round trip", async () => {
   const { clock, wake, pipeline } = await after(300);
-  pipeline.recordSend();
+  pipeline.startTrackingMessage();
   await clock.advance(2);
   expect([pipeline.canPipelineNow(), pipeline.canPipelineNow(), clock.timerCount]).toEqual([false, false, 1]);
   await clock.advance(1);
@@ -36,7 +36,7 @@ test.each([
   [4, 1024 * 1024],
 ])("I4: nothing is due while %d messages of %d bytes are in flight", async (count, bytes) => {
   const { clock, pipeline } = await after(300);
-  const [ended] = Array.from({ length: count }, () => pipeline.recordSend(bytes));
+  const [ended] = Array.from({ length: count }, () => pipeline.startTrackingMessage(bytes));
   await clock.advance(10);
   expect(pipeline.canPipelineNow()).toBe(false);
   ended?.(false);
@@ -54,7 +54,7 @@ test.each([
     const clock = new VirtualClock();
     const pipeline = new AppendPacer(clock, mock(), 1, 1000);
     for (let n = 0; n < count; n++) {
-      const ended = pipeline.recordSend(1000);
+      const ended = pipeline.startTrackingMessage(1000);
       await clock.advance(replyMs);
       ended(true);
     }

@@ -23,13 +23,13 @@ test.each<[string, object, boolean]>([
 ])("after a crash, whether %s resumes with its own log alone", (_, status, resumes) => {
   const raft = { status: () => ({ ...ONLY_VOTER, ...status }) };
   const { context, machine } = Object.assign(new FakeContext(), { raft });
-  const reads = { lowestReadIndex: Infinity };
+  const reads = { lowestReadIndexSinceStartup: Infinity };
   const recovered = { committed: { index: 0, coversServed: false } } as RecoveredStorage;
   const readBarrier = new StartupReadBarrier(context, reads as LinearizableReads, recovered);
   expect(readBarrier.hasCaughtUpAfterRestart).toBe(false);
   machine.skipNonCommandEntry(1);
   expect(readBarrier.hasCaughtUpAfterRestart).toBe(resumes);
-  reads.lowestReadIndex = 1;
+  reads.lowestReadIndexSinceStartup = 1;
   expect(readBarrier.hasCaughtUpAfterRestart).toBe(true);
 });
 
@@ -39,7 +39,7 @@ test.each([
   ["has no read index saves only what it has applied", Infinity, [1, false]],
 ] as const)(
   "P12: after a crash, the clean stop of a server that %s",
-  async (_, lowestReadIndex, [index, coversServed]) => {
+  async (_, lowestReadIndexSinceStartup, [index, coversServed]) => {
     const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]) };
     const { context, machine } = Object.assign(new FakeContext(), {
       raft: { status: () => status, termAt: () => 1 },
@@ -47,12 +47,12 @@ test.each([
     const save = spyOn(context.storage, "saveCommitIndex");
     const readBarrier = new StartupReadBarrier(
       context,
-      { lowestReadIndex } as LinearizableReads,
+      { lowestReadIndexSinceStartup } as LinearizableReads,
       {} as RecoveredStorage,
     );
     status.commitIndex = 3;
     machine.skipNonCommandEntry(1);
-    await readBarrier.saveOnShutdown();
+    await readBarrier.saveCommitIndexOnShutdown();
     expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed, true]]);
   },
 );
@@ -60,7 +60,7 @@ test.each([
 test("P12: after a crash, a server asks for read indexes, with pauses, until it has reached one", async () => {
   const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]), leaderId: 1 };
   const node = Object.assign(new FakeContext(), { raft: { status: () => status, termAt: () => 1 } });
-  const reads = { lowestReadIndex: Infinity, waitUntilReadable: mock(async () => {}) };
+  const reads = { lowestReadIndexSinceStartup: Infinity, waitUntilReadable: mock(async () => {}) };
   const readBarrier = new StartupReadBarrier(
     node.context,
     reads as unknown as LinearizableReads,
@@ -72,7 +72,7 @@ test("P12: after a crash, a server asks for read indexes, with pauses, until it 
     return reads.waitUntilReadable.mock.calls.length;
   };
   expect([await askedAfter(0), await askedAfter(49), await askedAfter(1)]).toEqual([1, 1, 2]);
-  reads.lowestReadIndex = 1;
+  reads.lowestReadIndexSinceStartup = 1;
   node.machine.skipNonCommandEntry(1);
   expect(await askedAfter(50)).toBe(2);
 });
@@ -81,7 +81,7 @@ test("a commit index that was ahead of the disk is saved once its entry is durab
   const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]), leaderId: 1, durableIndex: 0 };
   const node = Object.assign(new FakeContext(), { raft: { status: () => status, termAt: () => 1 } });
   const save = spyOn(node.context.storage, "saveCommitIndex");
-  const reads = { lowestReadIndex: 0 } as LinearizableReads;
+  const reads = { lowestReadIndexSinceStartup: 0 } as LinearizableReads;
   const readBarrier = new StartupReadBarrier(node.context, reads, {} as RecoveredStorage);
   status.commitIndex = 1;
   readBarrier.runHousekeeping(node.context.raft.status());

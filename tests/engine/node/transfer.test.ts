@@ -1,11 +1,11 @@
 /** Leadership transfers (dissertation §3.10). Server 0 leads at first. */
 import { describe, expect, test } from "bun:test";
-import type { TransferOutcome } from "../../../src/engine/node/pending-transfers.ts";
+import type { LeaderTransferOutcome } from "../../../src/engine/node/pending-transfers.ts";
 import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
-function transfer(cluster: NodeCluster, id: MemberId, to: MemberId | null): Promise<TransferOutcome> {
+function transfer(cluster: NodeCluster, id: MemberId, to: MemberId | null): Promise<LeaderTransferOutcome> {
   return cluster.finish(cluster.node(id).transferLeadership(to));
 }
 
@@ -54,11 +54,11 @@ describe("a transfer of leadership", () => {
     void cluster.node(0).execute(put("k", "v"));
     const transferred = cluster.node(0).transferLeadership(1);
     await cluster.clock.advance(1);
-    expect(cluster.node(0).status().transferTo).toBe(1);
+    expect(cluster.node(0).status().leaderTransferTarget).toBe(1);
     for (const id of [0, 1, 2]) {
       expect(await cluster.finish(cluster.node(id).awaitLinearizableRead())).toEqual({ kind: "ready" });
     }
-    expect(cluster.node(0).status().transferTo).toBe(1);
+    expect(cluster.node(0).status().leaderTransferTarget).toBe(1);
     expect(await cluster.finish(transferred)).toEqual({ kind: "done", leaderId: 1 });
   });
 

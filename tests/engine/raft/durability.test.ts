@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { DurabilityTracker } from "../../../src/engine/raft/durability.ts";
 import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
@@ -24,37 +24,37 @@ describe("append replies", () => {
     const server = new TestServer({ term: 1 });
     const first = server.ask(appendEntries(1, [0, 0], { terms: [1, 1] }));
     const second = server.ask(appendEntries(1, [2, 1], { terms: [1] }));
-    expect(server.replies.size).toBe(0);
+    expect(server.sentReplies.size).toBe(0);
     expect(server.status).toMatchObject({ lastLogIndex: 3, durableIndex: 0 });
     server.persist(1);
     expect(server.status.durableIndex).toBe(2);
-    expect([server.replies.get(first), server.replies.get(second)]).toEqual([accepted(1), undefined]);
+    expect([server.sentReplies.get(first), server.sentReplies.get(second)]).toEqual([accepted(1), undefined]);
     server.persist(1);
-    expect(server.replies.get(second)).toEqual(accepted(1));
+    expect(server.sentReplies.get(second)).toEqual(accepted(1));
   });
 
   test("R9: several groups can become durable at once", () => {
     const server = new TestServer({ term: 1 });
     const rpcs = [0, 1, 2].map((index) => server.ask(appendEntries(1, [index, index && 1], { terms: [1] })));
     server.persist(3);
-    expect(rpcs.map((rpc) => server.replies.get(rpc))).toEqual([accepted(1), accepted(1), accepted(1)]);
+    expect(rpcs.map((rpc) => server.sentReplies.get(rpc))).toEqual([accepted(1), accepted(1), accepted(1)]);
   });
 
   test("R7: a heartbeat is answered at once, even while other entries wait for a slow fsync", () => {
     const server = new TestServer({ log: logOf(1, 1) });
     const slow = server.ask(appendEntries(1, [2, 1], { terms: [1, 1] }));
     const heartbeat = server.ask(appendEntries(1, [2, 1]));
-    expect(server.replies.get(heartbeat)).toEqual(accepted(1));
-    expect(server.replies.get(slow)).toBeUndefined();
+    expect(server.sentReplies.get(heartbeat)).toEqual(accepted(1));
+    expect(server.sentReplies.get(slow)).toBeUndefined();
   });
 
   test("R9: a request without new entries waits until the entries that it verifies are durable", () => {
     const server = new TestServer({ log: logOf(1, 1) });
     const request = appendEntries(1, [2, 1], { terms: [1, 1] });
     const rpcs = [request, appendEntries(1, [4, 1]), request].map((again) => server.ask(again));
-    expect(server.replies.size).toBe(0);
+    expect(server.sentReplies.size).toBe(0);
     server.persist();
-    for (const rpc of rpcs) expect(server.replies.get(rpc)).toEqual(accepted(1));
+    for (const rpc of rpcs) expect(server.sentReplies.get(rpc)).toEqual(accepted(1));
   });
 
   test("Raft figure 2: a server replies in a new term only once that term is durable", () => {
@@ -62,9 +62,9 @@ describe("append replies", () => {
     const rpcs = [appendEntries(5, [2, 1]), appendEntries(5, [9, 5]), requestVote(4, 1, [9, 9])].map(
       (request) => server.ask(request),
     );
-    expect(server.replies.size).toBe(0);
+    expect(server.sentReplies.size).toBe(0);
     server.persist();
-    expect(rpcs.map((rpc) => server.replies.get(rpc))).toEqual([
+    expect(rpcs.map((rpc) => server.sentReplies.get(rpc))).toEqual([
       accepted(5),
       refused(5, [3, 0]),
       voteReply(5, false),
@@ -76,17 +76,17 @@ describe("append replies", () => {
     server.ask(appendEntries(1, [0, 0], { terms: [1] }));
     const rpc = server.ask(appendEntries(2, [1, 1]));
     server.persist(1);
-    expect(server.replies.get(rpc)).toBeUndefined();
+    expect(server.sentReplies.get(rpc)).toBeUndefined();
     server.persist();
-    expect(server.replies.get(rpc)).toEqual(accepted(2));
+    expect(server.sentReplies.get(rpc)).toEqual(accepted(2));
   });
 
   test("P1: all writes of one turn form one group, with one hard state", () => {
     const server = new TestServer();
     server.runTurn((raft) => {
-      server.submitRequest(raft, appendEntries(1, [0, 0], { terms: [1] }));
-      server.submitRequest(raft, appendEntries(2, [1, 1], { terms: [2, 2] }));
-      server.submitRequest(raft, requestVote(3, 2, [3, 2]));
+      server.passIncomingRequestToCore(raft, appendEntries(1, [0, 0], { terms: [1] }));
+      server.passIncomingRequestToCore(raft, appendEntries(2, [1, 1], { terms: [2, 2] }));
+      server.passIncomingRequestToCore(raft, requestVote(3, 2, [3, 2]));
     });
     expect(server.batches.at(-1)?.diskWrites).toEqual({
       sequence: 1,
@@ -115,25 +115,25 @@ describe("R8: a late fsync", () => {
     const newer = server.ask(appendEntries(2, [1, 1], { terms: [2] }));
     server.persist(1);
     expect(server.status).toMatchObject({ durableIndex: 1, lastLogIndex: 2 });
-    expect(server.replies.size).toBe(0);
+    expect(server.sentReplies.size).toBe(0);
     server.persist(1);
     expect(server.status.durableIndex).toBe(2);
-    expect(server.replies.get(newer)).toEqual(accepted(2));
-    expect(server.replies.get(old)).toEqual(refused(2));
+    expect(server.sentReplies.get(newer)).toEqual(accepted(2));
+    expect(server.sentReplies.get(old)).toEqual(refused(2));
   });
 
   test("R8: does not count for entries that replaced truncated ones in the same turn", () => {
     const server = new TestServer({ term: 1 });
     server.ask(appendEntries(1, [0, 0], { terms: [1, 1, 1] }));
     const [second, third] = server.runTurn((raft) => [
-      server.submitRequest(raft, appendEntries(2, [0, 0], { terms: [2, 2, 2, 2] })),
-      server.submitRequest(raft, appendEntries(3, [1, 2], { terms: [3, 3, 3] })),
+      server.passIncomingRequestToCore(raft, appendEntries(2, [0, 0], { terms: [2, 2, 2, 2] })),
+      server.passIncomingRequestToCore(raft, appendEntries(3, [1, 2], { terms: [3, 3, 3] })),
     ]);
     server.persist(1);
     expect(server.status.durableIndex).toBe(0);
     server.persist();
-    expect(server.replies.get(third ?? 0)).toEqual(accepted(3));
-    expect(server.replies.get(second ?? 0)).toMatchObject({ term: 3, success: false });
+    expect(server.sentReplies.get(third ?? 0)).toEqual(accepted(3));
+    expect(server.sentReplies.get(second ?? 0)).toMatchObject({ term: 3, success: false });
     expect(server.disk.entries).toEqual([...logOf(2, 3, 3, 3)]);
   });
 
@@ -150,7 +150,7 @@ describe("R8: a late fsync", () => {
     const old = server.ask(appendEntries(1, [0, 0], { terms: [1] }));
     server.ask(requestVote(2, 2, [1, 1]));
     server.persist();
-    expect(server.replies.get(old)).toEqual(refused(2));
+    expect(server.sentReplies.get(old)).toEqual(refused(2));
     expect(server.terms).toEqual([1]);
   });
 });
@@ -190,12 +190,12 @@ describe("durability compared with a simple model", () => {
               payload: textCommand("x"),
             }));
             log.push(...entries);
-            durability.append(entries);
+            durability.queueAppend(entries);
           } else if (kind === "truncate" && amount >= 1 && amount <= log.length) {
             log.length -= amount;
-            durability.truncate(log.length + 1);
+            durability.queueTruncation(log.length + 1);
           } else if (kind === "vote") {
-            durability.saveHardState(hardState(amount));
+            durability.queueHardStateWrite(hardState(amount));
           } else if (kind === "take") {
             const group = durability.takePendingWrites();
             if (group !== null) disk.write(group);
@@ -204,7 +204,7 @@ describe("durability compared with a simple model", () => {
           }
           expect(durability.durableIndex).toBe(commonLength(log, disk.entries));
         }
-        const awaited = log.length === 0 ? 0 : durability.writeSequenceCovering(log.length);
+        const awaited = log.length === 0 ? 0 : durability.sequenceOfWriteCovering(log.length);
         const rest = durability.takePendingWrites();
         if (rest !== null) disk.write(rest);
         while (!durability.isPersisted(awaited)) durability.markPersisted(disk.flush(1));
@@ -218,7 +218,7 @@ describe("durability compared with a simple model", () => {
   test("P1: it is an error to report a group as durable twice, or before it was taken", () => {
     const server = new TestServer().lead();
     server.propose("a");
-    const sequence = defined(server.batches.at(-1)?.diskWrites, "the proposal's group").sequence;
+    const sequence = requireDefined(server.batches.at(-1)?.diskWrites, "the proposal's group").sequence;
     server.persist();
     expect(() => server.runTurn((raft) => raft.reportPersisted(sequence))).toThrow("persisted before");
     expect(() => server.runTurn((raft) => raft.reportPersisted(sequence + 1))).toThrow("never taken");
@@ -226,11 +226,11 @@ describe("durability compared with a simple model", () => {
 });
 
 test.each<[string, (durability: DurabilityTracker) => void]>([
-  ["a hard state", (durability) => durability.saveHardState(hardState(2))],
-  ["a compaction", (durability) => durability.compact({ index: 1, term: 1 }, 1)],
+  ["a hard state", (durability) => durability.queueHardStateWrite(hardState(2))],
+  ["a compaction", (durability) => durability.queueCompaction({ index: 1, term: 1 }, 1)],
 ])("a group with %s has more than new entries, so its write cannot wait", (_, add) => {
   const durability = new DurabilityTracker(1);
-  durability.append(entriesOf(1, 1, 1));
+  durability.queueAppend(entriesOf(1, 1, 1));
   expect(durability.firstPendingAppendIndex).toBe(2);
   add(durability);
   expect(durability.firstPendingAppendIndex).toBeNull();

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { appendEntries, logOf, type Position, requestVote, voteReply } from "./raft-values.ts";
@@ -84,7 +84,7 @@ test("E10, E12: the order of the servers ends after the longest election timeout
 
 test("E10, E12: a candidate that was denied a vote tries again after a heartbeat interval", () => {
   const server = candidate();
-  const { to, request } = defined(server.drainOutbox()[0], "a vote request");
+  const { to, request } = requireDefined(server.drainOutbox()[0], "a vote request");
   server.receive(to, request, voteReply(2, false));
   server.tick(2);
   expect(server.status.role).toBe("candidate");

@@ -239,9 +239,9 @@ describe("E5: a higher term", () => {
       server.answerTo(appendEntries(1, [0, 0], { terms: role === "leader" ? [] : [1] }));
       const rpc = server.ask(requestVote(7, 99, [0, 0]));
       expect(server.status).toMatchObject({ role: "follower", currentTerm: 7, votedFor: null });
-      expect(server.replies.get(rpc)).toBeUndefined();
+      expect(server.sentReplies.get(rpc)).toBeUndefined();
       server.persist();
-      expect(server.replies.get(rpc)).toEqual(voteReply(7, false));
+      expect(server.sentReplies.get(rpc)).toEqual(voteReply(7, false));
       expect(server.disk.hardState).toEqual(hardState(7));
     });
 

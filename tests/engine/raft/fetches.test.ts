@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { entriesByteLength } from "../../../src/engine/raft/entry.ts";
 import type { LogFetch } from "../../../src/engine/raft/batch.ts";
 import { termsOf } from "../../../src/engine/raft/persistent-state.ts";
@@ -42,11 +42,11 @@ function fetchesOf(server: TestServer): readonly LogFetch[] {
 }
 
 function answer(leader: TestServer, isReadable = true): void {
-  const fetch = defined(fetchesOf(leader).at(-1), "a fetch");
+  const fetch = requireDefined(fetchesOf(leader).at(-1), "a fetch");
   const all = [...LOG, { index: 9, term: 2, payload: { kind: "noop" } } as const];
   const { index, term } = all[fetch.from - 2] ?? LOG_ORIGIN;
   const read = { previousPosition: { index, term }, entries: all.slice(fetch.from - 1, fetch.through) };
-  leader.runTurn((raft) => raft.handleFetched(fetch, isReadable ? read : null));
+  leader.runTurn((raft) => raft.handleFetchedEntries(fetch, isReadable ? read : null));
 }
 
 function windowStartOf(server: TestServer): number {
@@ -158,7 +158,7 @@ function restarted(): Raft {
     maxBatchEntries: 4,
     maxBatchBytes: 1000,
     maxInflight: 1,
-    maxCommittedPerBatch: 4,
+    maxEntriesPerApplyBatch: 4,
     windowBytes: 0,
     randomInt: (min: number) => min,
   };
@@ -178,14 +178,15 @@ test("a start replays the log in batches, and fetches the next one only when the
   const raft = restarted();
   const batches: number[][] = [];
   for (const through of [4, 7]) {
-    const fetch = defined(raft.takeBatch().logFetches[0], "a fetch");
-    expect(raft.hasMoreCommitted).toBe(false);
-    raft.handleFetched(fetch, {
+    const fetch = requireDefined(raft.takeBatch().logFetches[0], "a fetch");
+    expect(raft.hasCommittedEntriesToDeliver).toBe(false);
+    raft.handleFetchedEntries(fetch, {
       previousPosition: LOG_ORIGIN,
       entries: LOG.slice(fetch.from - 1, fetch.through),
     });
     batches.push(raft.takeBatch().committed.map(({ index }) => index));
-    if (through === 4) expect([raft.hasMoreCommitted, raft.takeBatch().logFetches]).toEqual([false, []]);
+    if (through === 4)
+      expect([raft.hasCommittedEntriesToDeliver, raft.takeBatch().logFetches]).toEqual([false, []]);
     raft.reportApplied(through);
   }
   batches.push(raft.takeBatch().committed.map(({ index }) => index));
@@ -196,9 +197,9 @@ test.each([false, true])(
   "a replay needs each entry, unless a snapshot has replaced the log (%p)",
   (isReplaced) => {
     const raft = restarted();
-    const fetch = defined(raft.takeBatch().logFetches[0], "a fetch");
+    const fetch = requireDefined(raft.takeBatch().logFetches[0], "a fetch");
     if (isReplaced) raft.handleRequest(1, installSnapshot(2, [20, 2]));
-    expect(raft.handleFetched(fetch, null)).toBe(isReplaced);
+    expect(raft.handleFetchedEntries(fetch, null)).toBe(isReplaced);
   },
 );
 

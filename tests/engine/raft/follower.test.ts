@@ -37,7 +37,7 @@ describe("log matching", () => {
     const request = appendEntries(1, [0, 0], { terms: [1, 1] });
     server.answerTo(request);
     const rpc = server.ask(request);
-    expect(server.replies.get(rpc)).toEqual(accepted(1));
+    expect(server.sentReplies.get(rpc)).toEqual(accepted(1));
     expect(server.disk.pendingBatchCount).toBe(0);
   });
 

@@ -38,9 +38,9 @@ describe("P6: a server whose disk is full", () => {
     const entries = server.ask(appendEntries(1, [0, 0], { terms: [1] }));
     const heartbeat = server.ask(appendEntries(1, [0, 0]));
     const snapshot = server.ask(installSnapshot(1, [9, 1]));
-    expect(server.replies.get(entries)).toEqual(refusedForSpace(1));
-    expect(server.replies.get(heartbeat)).toEqual({ ...accepted(1), diskFull: true });
-    expect(server.replies.get(snapshot)).toEqual(installReply(1, false));
+    expect(server.sentReplies.get(entries)).toEqual(refusedForSpace(1));
+    expect(server.sentReplies.get(heartbeat)).toEqual({ ...accepted(1), diskFull: true });
+    expect(server.sentReplies.get(snapshot)).toEqual(installReply(1, false));
     expect(server.disk.pendingBatchCount).toBe(2);
   });
 
@@ -48,8 +48,8 @@ describe("P6: a server whose disk is full", () => {
     const server = new TestServer({ term: 1 });
     const rpc = server.ask(appendEntries(1, [0, 0], { terms: [1] }));
     server.fillDisk();
-    expect(server.replies.get(rpc)).toEqual(refusedForSpace(1));
-    server.freeDiskSpace();
+    expect(server.sentReplies.get(rpc)).toEqual(refusedForSpace(1));
+    server.recoverFromFullDisk();
     expect(server.answerTo(appendEntries(1, [0, 0], { terms: [1] }))).toEqual(accepted(1));
   });
 
@@ -58,9 +58,9 @@ describe("P6: a server whose disk is full", () => {
     server.fillDisk();
     const append = server.ask(appendEntries(2, [0, 0]));
     const vote = server.ask(requestVote(3, 2, [0, 0]));
-    expect(server.replies.get(append)).toEqual(refusedForSpace(2));
-    expect(server.replies.get(vote)).toEqual(voteReply(3, false));
-    server.freeDiskSpace();
+    expect(server.sentReplies.get(append)).toEqual(refusedForSpace(2));
+    expect(server.sentReplies.get(vote)).toEqual(voteReply(3, false));
+    server.recoverFromFullDisk();
     expect(server.answerTo(requestVote(3, 2, [0, 0]))).toEqual(voteReply(3, true));
   });
 
@@ -72,7 +72,7 @@ describe("P6: a server whose disk is full", () => {
     expect(server.status).toMatchObject({ role: "follower", leaderId: null, currentTerm: 1, diskFull: true });
     const preVote = requestVote(2, 2, [9, 1], { preVote: true });
     expect(server.answerTo(preVote)).toEqual(voteReply(1, false));
-    server.freeDiskSpace();
+    server.recoverFromFullDisk();
     expect(server.answerTo(preVote)).toEqual(voteReply(2, true));
     server.tick(10);
     expect(server.status.role).toBe("preCandidate");
@@ -86,7 +86,7 @@ describe("P6: a server whose disk is full", () => {
     for (const { to, request } of calls) server.receive(to, request, voteReply(1, true));
     expect(server.status).toMatchObject({ role: "candidate", currentTerm: 1 });
     expect(server.drainOutbox()).toEqual([]);
-    server.freeDiskSpace();
+    server.recoverFromFullDisk();
     expect(server.drainOutbox().map(({ request }) => request.kind)).toEqual(["requestVote", "requestVote"]);
   });
 
@@ -94,7 +94,7 @@ describe("P6: a server whose disk is full", () => {
     const leader = new TestServer().lead();
     leader.fillDisk();
     expect(leader.runTurn((raft) => raft.propose(textCommand("a")))).toEqual({ kind: "diskFull" });
-    leader.freeDiskSpace();
+    leader.recoverFromFullDisk();
     expect(leader.propose("a")).toBe(true);
   });
 
@@ -107,8 +107,8 @@ describe("P6: a server whose disk is full", () => {
     server.fillDisk();
     server.compact(1);
     expect(server.disk.snapshot.index).toBe(0);
-    server.freeDiskSpace();
-    expect(server.disk).toMatchObject({ snapshot: { index: 2 }, logBase: { index: 1 } });
+    server.recoverFromFullDisk();
+    expect(server.disk).toMatchObject({ snapshot: { index: 2 }, positionBeforeFirstEntry: { index: 1 } });
   });
 });
 
@@ -121,7 +121,7 @@ describe("P6: a leader whose disk is full", () => {
     expect(leader.status.role).toBe("leader");
     tickWith(leader, 4, { 1: true, 2: true, 3: true });
     expect(leader.events.at(-1)).toEqual({ kind: "transferStarted", term: 1, to: 1 });
-    expect(leader.status).toMatchObject({ role: "leader", transferTo: 1 });
+    expect(leader.status).toMatchObject({ role: "leader", leaderTransferTarget: 1 });
     // The successor does not take over, so the leader steps down and lets any server win.
     tickWith(leader, 20, { 1: true, 2: true, 3: true });
     expect(leader.events.slice(-2)).toEqual([
@@ -188,7 +188,7 @@ test("P11: a server whose disk hangs refuses the entries that wait for it, and a
   const request = appendEntries(1, [0, 0], { terms: [1] });
   const rpc = server.ask(request);
   server.runTurn((raft) => raft.setDiskStalled(true));
-  expect(server.replies.get(rpc)).toEqual(refusedForSpace(1));
+  expect(server.sentReplies.get(rpc)).toEqual(refusedForSpace(1));
   server.runTurn((raft) => raft.setDiskStalled(false));
   expect(server.answerTo(request)).toEqual(accepted(1));
 });

@@ -1,5 +1,5 @@
-import { assert, defined } from "../../../src/base/assert.ts";
-import type { Batch, OutgoingRequest, RpcId } from "../../../src/engine/raft/batch.ts";
+import { assert, requireDefined } from "../../../src/base/assert.ts";
+import type { ReadyBatch, OutgoingRequest, RpcId } from "../../../src/engine/raft/batch.ts";
 import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import type { Reply, Request } from "../../../src/engine/raft/message.ts";
 import { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
@@ -7,27 +7,27 @@ import { accepted, installReply, voteReply } from "./raft-values.ts";
 
 /** A single core whose peers are played by the test. */
 export class TestServer extends ManualServer {
-  readonly batches: Batch[] = [];
+  readonly batches: ReadyBatch[] = [];
 
   /** The terms of the log entries, as in the figures of the paper. */
   get terms(): readonly Term[] {
     return this.log.map(({ term }) => term);
   }
 
-  protected override processBatch(batch: Batch): void {
+  protected override processBatch(batch: ReadyBatch): void {
     this.batches.push(batch);
     super.processBatch(batch);
   }
 
   ask(request: Request): RpcId {
-    return this.runTurn((raft) => this.submitRequest(raft, request));
+    return this.runTurn((raft) => this.passIncomingRequestToCore(raft, request));
   }
 
   /** Sends a request, makes all writes durable, and returns the reply. */
   answerTo(request: Request): Reply {
     const rpc = this.ask(request);
     this.persist();
-    return defined(this.replies.get(rpc), "an answer when all is durable");
+    return requireDefined(this.sentReplies.get(rpc), "an answer when all is durable");
   }
 
   receive(from: MemberId, request: Request, reply: Reply): void {

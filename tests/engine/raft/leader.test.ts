@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { entryByteLength, type MemberId } from "../../../src/engine/raft/entry.ts";
 import type { AppendEntries } from "../../../src/engine/raft/message.ts";
 import { TestServer } from "./harness.ts";
@@ -26,7 +26,7 @@ function sentTo(leader: TestServer, to: MemberId): readonly AppendEntries[] {
 function theAppend(leader: TestServer, to: MemberId): AppendEntries {
   const appends = sentTo(leader, to).filter(({ entries }) => entries.length > 0);
   expect(appends).toHaveLength(1);
-  return defined(appends[0], "an AppendEntries");
+  return requireDefined(appends[0], "an AppendEntries");
 }
 
 /** Returns how many ticks a new leader continues to lead while only `followers` reply. */
@@ -74,7 +74,7 @@ describe("commitment", () => {
       [2, 2],
       [3, 2],
     ] as const) {
-      leader.receive(follower, defined(appendsIn(sent, follower)[0], "an AppendEntries"), accepted(1));
+      leader.receive(follower, requireDefined(appendsIn(sent, follower)[0], "an AppendEntries"), accepted(1));
       expect(leader.status.commitIndex).toBe(committed);
     }
   });
@@ -82,7 +82,7 @@ describe("commitment", () => {
   test("R9, dissertation §10.2.1: a leader sends entries in parallel with its own fsync", () => {
     const leader = new TestServer().lead();
     leader.propose("a");
-    const batch = defined(leader.batches.at(-1), "the proposal's batch");
+    const batch = requireDefined(leader.batches.at(-1), "the proposal's batch");
     expect(batch.diskWrites?.writes).toHaveLength(1);
     expect(batch.requests.map(({ to }) => to)).toEqual([1, 2]);
   });
@@ -107,7 +107,7 @@ describe("commitment", () => {
 
   test("I4: a batch returns a limited number of committed entries, and the next ones continue after them", () => {
     const terms = Array.from({ length: 25 }, () => 1);
-    const leader = new TestServer({ log: logOf(...terms), options: { maxCommittedPerBatch: 10 } }).lead();
+    const leader = new TestServer({ log: logOf(...terms), options: { maxEntriesPerApplyBatch: 10 } }).lead();
     const portions = leader.batches.map(({ committed }) => committed.length).filter((count) => count > 0);
     expect(portions).toEqual([10, 10, 6]);
     expect(leader.committedEntries).toEqual([...leader.log]);
@@ -120,7 +120,7 @@ describe("commitment", () => {
       expect(leader.committedEntries).toEqual([...leader.log]);
       return leader.batches.map(({ committed }) => committed.length).filter((count) => count > 0);
     };
-    const entryBytes = entryByteLength(defined(logOf(1)[0], "an entry"));
+    const entryBytes = entryByteLength(requireDefined(logOf(1)[0], "an entry"));
     expect(committedAtOnce(3 * entryBytes)).toEqual([3, 3, 2]);
     expect(committedAtOnce(1)).toEqual([1, 1, 1, 1, 1, 1, 1, 1]);
   });
@@ -130,7 +130,7 @@ describe("proposals", () => {
   test("Raft §5.3: all proposals of one turn share one write, and one AppendEntries per follower", () => {
     const leader = new TestServer().lead();
     leader.propose(...Array.from({ length: 50 }, (_, i) => `command ${i}`));
-    const { requests, diskWrites } = defined(leader.batches.at(-1), "the proposals' batch");
+    const { requests, diskWrites } = requireDefined(leader.batches.at(-1), "the proposals' batch");
     expect(requests.map(({ to }) => to)).toEqual([1, 2]);
     for (const request of appendsIn(requests)) expect(shapeOf(request)).toBe("1+50");
     expect(diskWrites?.sequence).toBe(leader.disk.hardState.currentTerm + 2);
@@ -169,9 +169,9 @@ describe("late, repeated and unexpected replies", () => {
     leader.propose("b");
     leader.persist();
     const [first, second] = sentTo(leader, 1);
-    leader.receive(1, defined(second, "the second"), accepted(1));
+    leader.receive(1, requireDefined(second, "the second"), accepted(1));
     expect(leader.status.commitIndex).toBe(3);
-    leader.receive(1, defined(first, "the first"), accepted(1));
+    leader.receive(1, requireDefined(first, "the first"), accepted(1));
     leader.tick(3);
     expect(sentTo(leader, 1).at(-1)).toMatchObject({ prevLogIndex: 3, entries: [], leaderCommit: 3 });
   });
@@ -181,8 +181,8 @@ describe("late, repeated and unexpected replies", () => {
     leader.propose("a");
     leader.propose("b");
     const [first, second] = sentTo(leader, 1);
-    leader.receive(1, defined(second, "the second"), accepted(1));
-    leader.receive(1, defined(first, "the first"), refused(1, [1, 0]));
+    leader.receive(1, requireDefined(second, "the second"), accepted(1));
+    leader.receive(1, requireDefined(first, "the first"), refused(1, [1, 0]));
     leader.propose("c");
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["3+1"]);
   });
@@ -193,7 +193,7 @@ describe("late, repeated and unexpected replies", () => {
     leader.propose("b");
     for (const request of sentTo(leader, 1)) leader.receive(1, request, accepted(1));
     leader.tick(5);
-    const heartbeat = defined(sentTo(leader, 1).at(-1), "a heartbeat");
+    const heartbeat = requireDefined(sentTo(leader, 1).at(-1), "a heartbeat");
     expect(shapeOf(heartbeat)).toBe("3+0");
     leader.receive(1, heartbeat, refused(1, [2, 0]));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["1+2"]);
@@ -207,7 +207,7 @@ describe("late, repeated and unexpected replies", () => {
     leader.propose("a");
     const appends = sentTo(leader, 1);
     leader.tick(5);
-    const early = defined(sentTo(leader, 1).at(-1), "a heartbeat");
+    const early = requireDefined(sentTo(leader, 1).at(-1), "a heartbeat");
     for (const request of appends) leader.receive(1, request, accepted(1));
     leader.tick(5);
     leader.drainOutbox();
@@ -316,7 +316,7 @@ test("E11: a leader that was suspended sends heartbeats at once", () => {
 test("a leader reports the last entry that all its followers hold", () => {
   const leader = new TestServer().lead();
   leader.propose("x");
-  expect(leader.runTurn((raft) => raft.minFollowerMatchIndex)).toBe(1);
+  expect(leader.runTurn((raft) => raft.minReachableMatchIndex)).toBe(1);
 });
 
 test("a reply of another kind than its request is an error", () => {

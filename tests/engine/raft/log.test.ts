@@ -102,7 +102,7 @@ describe("the log", () => {
       null,
       0,
     ]);
-    expect(log.isUpToDate(6, 3)).toBe(false);
+    expect(log.isCandidateLogUpToDate(6, 3)).toBe(false);
     expect(() => log.append(entriesOf(7, 2))).toThrow(AssertionError);
     log.append(entriesOf(7, 3));
     expect(log.entryAt(8).term).toBe(3);
@@ -133,7 +133,9 @@ describe("the log", () => {
         const [lastTerm, otherLastTerm] = [terms.at(-1) ?? 0, otherTerms.at(-1) ?? 0];
         const expected =
           otherLastTerm === lastTerm ? otherTerms.length >= terms.length : otherLastTerm > lastTerm;
-        expect(logFrom(logOf(...terms)).isUpToDate(otherTerms.length, otherLastTerm)).toBe(expected);
+        expect(logFrom(logOf(...terms)).isCandidateLogUpToDate(otherTerms.length, otherLastTerm)).toBe(
+          expected,
+        );
       }),
     );
   });

@@ -284,7 +284,7 @@ describe("removed servers", () => {
     leader.persist();
     const command = leader.drainOutbox();
     for (const { to, request } of change) leader.receive(to, request, accepted(1));
-    expect(leader.status).toMatchObject({ role: "leader", commitIndex: 2, transferTo: 1 });
+    expect(leader.status).toMatchObject({ role: "leader", commitIndex: 2, leaderTransferTarget: 1 });
     expect(leader.propose("b")).toBe(false);
     for (const { to, request } of command) leader.receive(to, request, accepted(1));
     expect(leader.status).toMatchObject({ role: "follower", commitIndex: 3, lastLogIndex: 3 });
@@ -377,7 +377,7 @@ test("M5: a new member is probed at the end of the log, and no entries are kept 
   const leader = new TestServer().lead();
   leader.changeMembership(add(3));
   expect(appendsIn(leader.drainOutbox(), 3)).toMatchObject([{ prevLogIndex: 2, entries: [] }]);
-  expect(leader.runTurn((raft) => raft.minFollowerMatchIndex)).toBe(1);
+  expect(leader.runTurn((raft) => raft.minReachableMatchIndex)).toBe(1);
 });
 
 test("M5: a non-voter gets the committed entries only, also when later ones would fit the batch", () => {

@@ -29,7 +29,7 @@ describe("elections in a cluster", () => {
         expect(server.status).toMatchObject({ currentTerm, leaderId: leader.id, commitIndex: 3 });
         expect(server.committedEntries).toEqual([...leader.log]);
       }
-      expect(cluster.safetyChecker.termsWithLeaderCount).toBe(1);
+      expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(1);
     });
   }
 
@@ -87,10 +87,10 @@ describe("partitions", () => {
         const hasLeader = () => cluster.leader !== null && cluster.leader.id !== old.id;
         cluster.runUntil(hasLeader, 10 * TIMEOUT_TICKS);
         cluster.run(10 * TIMEOUT_TICKS);
-        expect(cluster.safetyChecker.termsWithLeaderCount).toBe(2);
+        expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(2);
         cluster.healLinks();
         cluster.run(2 * TIMEOUT_TICKS);
-        expect(cluster.safetyChecker.termsWithLeaderCount).toBe(2);
+        expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(2);
         expect(old.status).toMatchObject({ role: "follower", leaderId: cluster.leader?.id });
       }
     });
@@ -119,7 +119,7 @@ describe("partitions", () => {
     cluster.cutLink(leader.id, blind);
     cluster.cutLink(blind, leader.id);
     cluster.run(20 * TIMEOUT_TICKS);
-    expect(cluster.safetyChecker.termsWithLeaderCount).toBe(1);
+    expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(1);
     expect(leader.status.role).toBe("leader");
   });
 
@@ -133,7 +133,7 @@ describe("partitions", () => {
     cluster.run(10 * TIMEOUT_TICKS);
     cluster.propose(leader.id, "a");
     cluster.run(10 * TIMEOUT_TICKS);
-    expect(cluster.safetyChecker.termsWithLeaderCount).toBe(1);
+    expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(1);
     expect(leader.status.commitIndex).toBe(2);
   });
 
@@ -147,9 +147,9 @@ describe("partitions", () => {
         }
         cluster.elect();
         cluster.run(20 * TIMEOUT_TICKS);
-        const leaders = cluster.safetyChecker.termsWithLeaderCount;
+        const leaders = cluster.safetyChecker.countOfTermsWithLeader;
         cluster.run(20 * TIMEOUT_TICKS);
-        expect(cluster.safetyChecker.termsWithLeaderCount).toBe(leaders);
+        expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(leaders);
         expect(cluster.leader?.status.role).toBe("leader");
       }
     },

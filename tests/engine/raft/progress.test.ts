@@ -17,18 +17,18 @@ test("R5: a request is finished once, and one without entries takes no place in 
   const progress = new Progress(5, 0);
   const [probe, next] = [appendEntries(1, [4, 1]), appendEntries(1, [4, 1], { terms: [1] })];
   progress.recordSent(probe);
-  expect([progress.inflightCount, progress.finishAppend(probe), progress.finishAppend(probe)]).toEqual([
-    0,
-    "probe",
-    "other",
-  ]);
+  expect([
+    progress.inflightCount,
+    progress.finishAndClassifyAppend(probe),
+    progress.finishAndClassifyAppend(probe),
+  ]).toEqual([0, "probe", "other"]);
   progress.recordMatch(4);
   progress.recordSent(next);
-  expect([progress.inflightCount, progress.finishAppend(next), progress.finishAppend(next)]).toEqual([
-    1,
-    "inflight",
-    "other",
-  ]);
+  expect([
+    progress.inflightCount,
+    progress.finishAndClassifyAppend(next),
+    progress.finishAndClassifyAppend(next),
+  ]).toEqual([1, "inflight", "other"]);
 });
 
 test("S6: only the outcome of the outstanding snapshot ends its transfer", () => {
@@ -37,16 +37,16 @@ test("S6: only the outcome of the outstanding snapshot ends its transfer", () =>
   progress.recordSent(entries);
   progress.recordSnapshotSent(snapshot);
   progress.recordMatch(1);
-  expect([progress.finishAppend(entries), progress.finishSnapshot({ ...snapshot })]).toEqual([
-    "other",
-    false,
-  ]);
+  expect([
+    progress.finishAndClassifyAppend(entries),
+    progress.endSnapshotTransferIfInflight({ ...snapshot }),
+  ]).toEqual(["other", false]);
   expect([progress.state, progress.matchOrSnapshotIndex]).toEqual(["snapshot", 9]);
-  expect([progress.finishSnapshot(snapshot), progress.state, progress.matchOrSnapshotIndex]).toEqual([
-    true,
-    "probe",
-    1,
-  ]);
+  expect([
+    progress.endSnapshotTransferIfInflight(snapshot),
+    progress.state,
+    progress.matchOrSnapshotIndex,
+  ]).toEqual([true, "probe", 1]);
 });
 
 test("P4: a follower has lost entries if the last heartbeat conflicts at or before matchIndex", () => {

@@ -34,11 +34,11 @@ describe("linearizable reads", () => {
     const round = leader.drainOutbox();
     expect(appendsIn(round).map(({ entries }) => entries.length)).toEqual([0, 0]);
     answer(leader, round, 1);
-    expect(leader.readIndices.has(read)).toBe(false);
+    expect(leader.finishedReadIndices.has(read)).toBe(false);
     answer(leader, round, 1);
-    expect(leader.readIndices.has(read)).toBe(false);
+    expect(leader.finishedReadIndices.has(read)).toBe(false);
     answer(leader, round, 2);
-    expect(leader.readIndices.get(read)).toBe(1);
+    expect(leader.finishedReadIndices.get(read)).toBe(1);
   });
 
   test("L6: a follower that asks in the leader's term confirms it, if the two are a majority of the voters", () => {
@@ -63,16 +63,19 @@ describe("linearizable reads", () => {
     const round = leader.drainOutbox();
     const second = leader.read() ?? 0;
     leader.ask(appendEntries(2, [0, 0]));
-    expect([leader.readIndices.get(first), leader.readIndices.get(second)]).toEqual([null, null]);
+    expect([leader.finishedReadIndices.get(first), leader.finishedReadIndices.get(second)]).toEqual([
+      null,
+      null,
+    ]);
     answer(leader, round, 1, 2);
-    expect(leader.readIndices.size).toBe(2);
+    expect(leader.finishedReadIndices.size).toBe(2);
   });
 
   test("L1: a reply with a higher term confirms no read and makes the leader step down", () => {
     const leader = new TestServer().lead();
     const read = leader.read() ?? 0;
     for (const { to, request } of leader.drainOutbox().slice(0, 1)) leader.receive(to, request, refused(2));
-    expect(leader.readIndices.get(read)).toBeNull();
+    expect(leader.finishedReadIndices.get(read)).toBeNull();
   });
 
   test("L1: a refusal in the same term confirms a read like a success", () => {
@@ -80,15 +83,15 @@ describe("linearizable reads", () => {
     const read = leader.read() ?? 0;
     for (const { to, request } of leader.drainOutbox().slice(0, 1))
       leader.receive(to, request, refusedForSpace(1));
-    expect(leader.readIndices.get(read)).toBe(1);
+    expect(leader.finishedReadIndices.get(read)).toBe(1);
   });
 
   test("L2: a new leader's read waits for its no-op, and so sees everything committed before", () => {
     const leader = new TestServer({ log: [], term: 1 }).elect();
     const read = leader.read() ?? 0;
     answer(leader, leader.drainOutbox(), 1);
-    expect(leader.readIndices.get(read) ?? null).not.toBeNull();
-    expect(leader.readIndices.get(read)).toBe(leader.status.noopIndex);
+    expect(leader.finishedReadIndices.get(read) ?? null).not.toBeNull();
+    expect(leader.finishedReadIndices.get(read)).toBe(leader.status.noopIndex);
   });
 
   test("L3: replies to requests from before a read do not confirm it; the next round serves all waiting reads", () => {
@@ -99,13 +102,13 @@ describe("linearizable reads", () => {
     const third = leader.read() ?? 0;
     expect(leader.drainOutbox()).toEqual([]);
     answer(leader, round, 1);
-    expect([...leader.readIndices.keys()]).toEqual([first]);
+    expect([...leader.finishedReadIndices.keys()]).toEqual([first]);
     const next = leader.drainOutbox();
     expect(appendsIn(next, 1).map(({ round: number }) => number)).toEqual([2]);
     answer(leader, round, 1);
-    expect(leader.readIndices.size).toBe(1);
+    expect(leader.finishedReadIndices.size).toBe(1);
     answer(leader, next, 1);
-    expect([...leader.readIndices.keys()]).toEqual([first, second, third]);
+    expect([...leader.finishedReadIndices.keys()]).toEqual([first, second, third]);
   });
 
   test("L3: after a lost round, the next heartbeat confirms all waiting reads", () => {
@@ -115,7 +118,7 @@ describe("linearizable reads", () => {
     for (const { to, request } of leader.drainOutbox()) leader.reportRequestLost(to, request);
     leader.tick(3);
     answer(leader, leader.drainOutbox(), 2);
-    expect(leader.readIndices.size).toBe(2);
+    expect(leader.finishedReadIndices.size).toBe(2);
   });
 
   test("I4: a round asks only as many voters as a majority needs, and the next round skips those that did not reply", () => {
@@ -129,7 +132,7 @@ describe("linearizable reads", () => {
     const round = leader.drainOutbox();
     expect(askedIn(round)).toEqual([1, 2, 3, 4]);
     answer(leader, round, 3, 4);
-    expect([...leader.readIndices.keys()]).toEqual([first]);
+    expect([...leader.finishedReadIndices.keys()]).toEqual([first]);
     leader.read();
     expect(askedIn(leader.drainOutbox())).toEqual([3, 4]);
   });
@@ -182,10 +185,10 @@ describe("linearizable reads", () => {
     leader.runTurn((raft) => {
       for (let read = 1; read <= 100; read += 1) raft.requestReadIndex(read);
       // The batch is taken here instead of by the test server, to count the outcomes.
-      const { requests, readOutcomes } = raft.takeBatch();
-      expect([requests.length, readOutcomes.length]).toEqual([1, 0]);
+      const { requests, readIndexOutcomes } = raft.takeBatch();
+      expect([requests.length, readIndexOutcomes.length]).toEqual([1, 0]);
       for (const { to, request } of requests) raft.handleReply(to, request, accepted(1));
-      expect(raft.takeBatch().readOutcomes).toHaveLength(100);
+      expect(raft.takeBatch().readIndexOutcomes).toHaveLength(100);
     });
   });
 
@@ -193,7 +196,7 @@ describe("linearizable reads", () => {
     const leader = new TestServer({ voters: [0] }).elect();
     leader.persist();
     const read = leader.read() ?? 0;
-    expect(leader.readIndices.get(read)).toBe(1);
+    expect(leader.finishedReadIndices.get(read)).toBe(1);
   });
 
   test("L1, M4: neither a leader that is being removed nor a non-voter counts for a read round", () => {
@@ -204,9 +207,9 @@ describe("linearizable reads", () => {
     const round = leader.drainOutbox();
     expect(askedIn(round)).toEqual([2, 3]);
     answer(leader, round, 2);
-    expect(leader.readIndices.has(read)).toBe(false);
+    expect(leader.finishedReadIndices.has(read)).toBe(false);
     answer(leader, round, 3);
-    expect(leader.readIndices.get(read)).toBe(1);
+    expect(leader.finishedReadIndices.get(read)).toBe(1);
   });
 
   test("L1, R7: a follower takes part in read rounds even while replication to it is paused", () => {
@@ -216,6 +219,6 @@ describe("linearizable reads", () => {
     for (const { to, request } of leader.drainOutbox()) leader.reportRequestLost(to, request);
     const read = leader.read() ?? 0;
     answer(leader, leader.drainOutbox(), 1);
-    expect(leader.readIndices.get(read)).toBe(1);
+    expect(leader.finishedReadIndices.get(read)).toBe(1);
   });
 });

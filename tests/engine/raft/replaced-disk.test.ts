@@ -42,9 +42,9 @@ describe("P9: a server with a replaced disk", () => {
     server.persist(1);
     expect(server.events.at(-1)).toEqual({ kind: "votesAgain", term: 6 });
     const vote = server.ask(requestVote(7, 2, [3, 6]));
-    expect(server.replies.get(vote)).toBeUndefined();
+    expect(server.sentReplies.get(vote)).toBeUndefined();
     server.persist();
-    expect(server.replies.get(vote)).toEqual(voteReply(7, true));
+    expect(server.sentReplies.get(vote)).toEqual(voteReply(7, true));
     expect(server.disk.hardState).toEqual({ currentTerm: 7, votedFor: 2, abstainsUntil: null });
     expect(server.status.abstains).toBe(false);
   });

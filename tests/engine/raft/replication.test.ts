@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { PADDED_COMMAND_BYTES, textCommand } from "../../../src/sim/scenario/text-command.ts";
@@ -17,7 +17,7 @@ function sentTo(leader: TestServer, to: MemberId) {
 function withEmptyFollower(options: Partial<RaftOptions> = {}): TestServer {
   const leader = new TestServer({ log: logOf(...ones(100)), options: { maxInflight: 3, ...options } });
   leader.elect();
-  const probe = defined(sentTo(leader, 1).at(-1), "a probe");
+  const probe = requireDefined(sentTo(leader, 1).at(-1), "a probe");
   leader.receive(1, probe, refused(2, [1, 0]));
   return leader;
 }
@@ -30,7 +30,7 @@ describe("a follower that lags behind", () => {
     expect(inflight.map(shapeOf)).toEqual(["0+10"]);
     while (inflight.length > 0) {
       expect(inflight.length).toBeLessThanOrEqual(3);
-      const oldest = defined(inflight.shift(), "an AppendEntries");
+      const oldest = requireDefined(inflight.shift(), "an AppendEntries");
       expect(oldest.entries.length).toBeLessThanOrEqual(10);
       expect(oldest.prevLogIndex).toBe(received.length);
       received.push(...oldest.entries.map(({ index }) => index));
@@ -43,10 +43,10 @@ describe("a follower that lags behind", () => {
   test("gets a message that is not full only when no other one is in flight, if the leader is set so", () => {
     const leader = withEmptyFollower({ maxBatchEntries: 40, pipelinesOnlyFullBatches: true });
     const withEntries = () => sentTo(leader, 1).filter(({ entries }) => entries.length > 0);
-    leader.receive(1, defined(withEntries()[0], "a probe"), accepted(2));
+    leader.receive(1, requireDefined(withEntries()[0], "a probe"), accepted(2));
     const full = withEntries();
     expect(full.map(shapeOf)).toEqual(["40+40"]);
-    leader.receive(1, defined(full[0], "a full batch"), accepted(2));
+    leader.receive(1, requireDefined(full[0], "a full batch"), accepted(2));
     expect(withEntries().map(shapeOf)).toEqual(["80+21"]);
   });
 
@@ -62,11 +62,11 @@ describe("a follower that lags behind", () => {
     propose("b");
     propose("c");
     expect(durable()).toBe(2);
-    leader.receive(1, defined(first, "a batch").request, accepted(1));
+    leader.receive(1, requireDefined(first, "a batch").request, accepted(1));
     expect(durable()).toBe(4);
     propose("d");
     expect(durable()).toBe(4);
-    for (const { to, request } of [defined(second, "a batch"), ...leader.drainOutbox()])
+    for (const { to, request } of [requireDefined(second, "a batch"), ...leader.drainOutbox()])
       leader.runTurn((raft) => raft.handleLostRequest(to, request));
     expect(durable()).toBe(5);
   });
@@ -105,7 +105,7 @@ describe("a follower that lags behind", () => {
 
   test("R7: gets heartbeats while its window is full, at the last entry that is known to match", () => {
     const leader = withEmptyFollower({ maxBatchEntries: 10 });
-    leader.receive(1, defined(sentTo(leader, 1)[0], "a batch"), accepted(2));
+    leader.receive(1, requireDefined(sentTo(leader, 1)[0], "a batch"), accepted(2));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["10+10", "20+10", "30+10"]);
     for (let beat = 0; beat < 4; beat += 1) {
       leader.tick(3);
@@ -125,7 +125,7 @@ describe("a follower that lags behind", () => {
 
   test("R7: gets nothing after a lost request until the next heartbeat, then everything after matchIndex", () => {
     const leader = withEmptyFollower({ maxBatchEntries: 10 });
-    leader.receive(1, defined(sentTo(leader, 1)[0], "a batch"), accepted(2));
+    leader.receive(1, requireDefined(sentTo(leader, 1)[0], "a batch"), accepted(2));
     for (const request of sentTo(leader, 1)) leader.reportRequestLost(1, request);
     leader.propose("a");
     leader.tick(2);
@@ -139,9 +139,9 @@ describe("a follower that lags behind", () => {
   test("R7: gets entries again as soon as it replies to anything", () => {
     const leader = new TestServer().lead();
     leader.tick(3);
-    const heartbeat = defined(sentTo(leader, 1)[0], "a heartbeat");
+    const heartbeat = requireDefined(sentTo(leader, 1)[0], "a heartbeat");
     leader.propose("a");
-    leader.reportRequestLost(1, defined(sentTo(leader, 1)[0], "an AppendEntries"));
+    leader.reportRequestLost(1, requireDefined(sentTo(leader, 1)[0], "an AppendEntries"));
     leader.receive(1, heartbeat, accepted(1));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["1+1"]);
   });
@@ -151,9 +151,9 @@ describe("a follower that lags behind", () => {
     leader.propose("a");
     leader.propose("b");
     const [first, second] = sentTo(leader, 1);
-    leader.receive(1, defined(second, "the second"), refused(1, [2, 0]));
+    leader.receive(1, requireDefined(second, "the second"), refused(1, [2, 0]));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["1+2"]);
-    leader.receive(1, defined(first, "the first"), accepted(1));
+    leader.receive(1, requireDefined(first, "the first"), accepted(1));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["2+1"]);
     leader.propose("c");
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["3+1"]);
@@ -164,14 +164,14 @@ describe("a follower that lags behind", () => {
     leader.propose("a");
     leader.propose("b");
     const [a, b] = sentTo(leader, 1);
-    leader.receive(1, defined(a, "the first"), accepted(1));
-    leader.receive(1, defined(b, "the second"), refused(1, [2, 0]));
+    leader.receive(1, requireDefined(a, "the first"), accepted(1));
+    leader.receive(1, requireDefined(b, "the second"), refused(1, [2, 0]));
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["2+1"]);
   });
 
   test("R7: gets a lost probe again at the same place, not from the beginning of the log", () => {
     const leader = new TestServer({ log: logOf(1, 1, 1, 1) }).elect();
-    leader.reportRequestLost(1, defined(sentTo(leader, 1)[0], "a probe"));
+    leader.reportRequestLost(1, requireDefined(sentTo(leader, 1)[0], "a probe"));
     leader.tick(10);
     expect(sentTo(leader, 1).map(shapeOf)).toContain("4+1");
   });
@@ -228,18 +228,18 @@ describe("finding where the logs differ", () => {
       [3, 99],
     ] as const) {
       const leader = new TestServer({ log: logOf(1, 1, 2, 2, 3) }).elect();
-      leader.receive(1, defined(sentTo(leader, 1).at(-1), "a probe"), refused(4, hint));
-      const next = defined(sentTo(leader, 1).at(-1), "another probe");
+      leader.receive(1, requireDefined(sentTo(leader, 1).at(-1), "a probe"), refused(4, hint));
+      const next = requireDefined(sentTo(leader, 1).at(-1), "another probe");
       expect(next.prevLogIndex).toBeGreaterThanOrEqual(0);
       expect(next.prevLogIndex).toBeLessThan(5);
       expect(next.entries).toEqual(leader.log.slice(next.prevLogIndex));
     }
     const leader = new TestServer().lead();
     leader.propose("a");
-    leader.receive(1, defined(sentTo(leader, 1)[0], "an AppendEntries"), accepted(1));
+    leader.receive(1, requireDefined(sentTo(leader, 1)[0], "an AppendEntries"), accepted(1));
     leader.propose("b");
     leader.propose("c");
-    leader.receive(1, defined(sentTo(leader, 1).at(-1), "an AppendEntries"), refused(1, [1, 0]));
+    leader.receive(1, requireDefined(sentTo(leader, 1).at(-1), "an AppendEntries"), refused(1, [1, 0]));
     expect(sentTo(leader, 1).at(-1)?.prevLogIndex).toBe(2);
   });
 });

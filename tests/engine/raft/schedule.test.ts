@@ -7,7 +7,7 @@
 import { expect, test } from "bun:test";
 import { assert } from "../../../src/base/assert.ts";
 import type { Random } from "../../../src/base/random.ts";
-import { memberOf, votersOf } from "../../../src/engine/raft/configuration.ts";
+import { findMemberById, votersOf } from "../../../src/engine/raft/configuration.ts";
 import type { Request } from "../../../src/engine/raft/message.ts";
 import { hasMajority } from "../../../src/engine/raft/quorum.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
@@ -28,7 +28,7 @@ const OPTIONS = {
   maxBatchEntries: 3,
   maxBatchBytes: 500,
   maxInflight: 2,
-  maxCommittedPerBatch: 4,
+  maxEntriesPerApplyBatch: 4,
 };
 
 /** A kind of step, and how often it happens relative to the others. */
@@ -75,7 +75,7 @@ function takeSnapshot(cluster: TestCluster, { id, appliedIndex }: ManualServer):
 }
 
 function toggleDiskSpace(cluster: TestCluster, { id, disk }: ManualServer): void {
-  if (disk.isFull) cluster.freeDiskSpace(id);
+  if (disk.isFull) cluster.recoverFromFullDisk(id);
   else if (cluster.random.chance(0.3)) cluster.fillDisk(id);
 }
 
@@ -117,7 +117,7 @@ function changeMembers(cluster: TestCluster, server: ManualServer): void {
   const { random, servers } = cluster;
   const leader = random.chance(0.8) ? (cluster.leader ?? server) : server;
   const { configuration } = leader.status;
-  const waiting = servers.filter(({ id }) => memberOf(configuration, id) === null);
+  const waiting = servers.filter(({ id }) => findMemberById(configuration, id) === null);
   const nonVoters = configuration.filter(({ voter }) => !voter);
   const added = pickOrNull(random, waiting);
   const promoted = pickOrNull(random, nonVoters);
@@ -142,7 +142,7 @@ function join(cluster: TestCluster): void {
   const present = servers.filter(({ status }) => status.currentTerm <= currentTerm).map(({ id }) => id);
   if (!hasMajority(votersOf(configuration), new Set(present))) return;
   if (configurationIndex > commitIndex || commitIndex < (noopIndex ?? Infinity)) return;
-  const removed = servers.filter(({ id }) => memberOf(configuration, id) === null);
+  const removed = servers.filter(({ id }) => findMemberById(configuration, id) === null);
   const id = pickOrNull(random, removed)?.id ?? servers.length;
   if (id < MAX_SERVERS) cluster.join(id, leader);
 }
@@ -159,7 +159,7 @@ const steps: readonly Step[] = [
   [12, withServer((cluster, { id, disk }) => disk.canFlush && cluster.persist(id, cluster.random.int(1, 2)))],
   [5, withServer(propose)],
   [2, withMessage((cluster, message) => cluster.dropMessage(message))],
-  [2, withMessage((cluster, message) => cluster.duplicate(message))],
+  [2, withMessage((cluster, message) => cluster.duplicateIfRequest(message))],
   [1, withMessage((cluster, message) => cluster.expire(message))],
   [1.5, withServer(crashOrRestart)],
   [1.5, withServer(changeLinks)],
@@ -187,17 +187,17 @@ function pickStep(cluster: TestCluster): Step[1] {
 function converge(cluster: TestCluster): void {
   cluster.healLinks();
   for (const { id } of cluster.crashedServers) cluster.restart(id);
-  for (const { id } of cluster.servers) cluster.freeDiskSpace(id);
+  for (const { id } of cluster.servers) cluster.recoverFromFullDisk(id);
   // A leader that has not reached a majority for almost an election timeout may still step down first.
   cluster.run(2 * ELECTION_TIMEOUT_MAX_TICKS);
   const leader = cluster.elect();
   cluster.propose(leader.id, "after the storm");
   const read = cluster.startLinearizableRead(leader.id);
   const { lastLogIndex, configuration } = leader.status;
-  const members = cluster.servers.filter(({ id }) => memberOf(configuration, id) !== null);
+  const members = cluster.servers.filter(({ id }) => findMemberById(configuration, id) !== null);
   const agree = () => members.every(({ appliedIndex }) => appliedIndex === lastLogIndex);
   cluster.runUntil(agree, 10 * ELECTION_TIMEOUT_MAX_TICKS);
-  assert(read !== null && leader.readIndices.has(read), "a read waits for ever");
+  assert(read !== null && leader.finishedReadIndices.has(read), "a read waits for ever");
   for (const server of members) {
     const hasAll = server.status.lastLogIndex === lastLogIndex;
     assert(hasAll, `server ${server.id} has another log than its leader`);
@@ -232,10 +232,10 @@ for (const [size, seeds, declare] of [
         const cluster = runSchedule(size, seed);
         const { safetyChecker, servers } = cluster;
         fullLeaders += cluster.fullLeaders;
-        leaders += safetyChecker.termsWithLeaderCount;
+        leaders += safetyChecker.countOfTermsWithLeader;
         committed += safetyChecker.committedEntries.length;
-        for (const { readIndices } of servers) {
-          for (const readIndex of readIndices.values()) if (readIndex !== null) reads += 1;
+        for (const { finishedReadIndices } of servers) {
+          for (const readIndex of finishedReadIndices.values()) if (readIndex !== null) reads += 1;
         }
         const events = servers.flatMap((server) => server.events);
         for (const { kind, ...event } of events) {

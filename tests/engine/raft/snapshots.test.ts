@@ -242,9 +242,9 @@ describe("a follower that receives a snapshot", () => {
       lastLogIndex: 7,
       durableIndex: 0,
     });
-    expect(server.replies.get(rpc)).toBeUndefined();
+    expect(server.sentReplies.get(rpc)).toBeUndefined();
     server.persist();
-    expect(server.replies.get(rpc)).toEqual(installReply(2, true));
+    expect(server.sentReplies.get(rpc)).toEqual(installReply(2, true));
     expect(server.status.durableIndex).toBe(7);
     expect(server.disk).toMatchObject({ entries: [], snapshot: { index: 7, term: 2 } });
   });
@@ -252,9 +252,9 @@ describe("a follower that receives a snapshot", () => {
   test("S4: in the turn of an install, only entries after the snapshot are returned as committed", () => {
     const server = new TestServer({ log: logOf(1, 1, 1, 1), term: 1 });
     server.runTurn((raft) => {
-      server.submitRequest(raft, appendEntries(1, [4, 1], { leaderCommit: 4 }));
-      server.submitRequest(raft, installSnapshot(1, [7, 1]));
-      server.submitRequest(raft, appendEntries(1, [7, 1], { terms: [1, 1], leaderCommit: 8 }));
+      server.passIncomingRequestToCore(raft, appendEntries(1, [4, 1], { leaderCommit: 4 }));
+      server.passIncomingRequestToCore(raft, installSnapshot(1, [7, 1]));
+      server.passIncomingRequestToCore(raft, appendEntries(1, [7, 1], { terms: [1, 1], leaderCommit: 8 }));
     });
     expect(server.batches.at(-1)).toMatchObject({
       snapshotToInstall: { index: 7 },
@@ -272,13 +272,13 @@ describe("a follower that receives a snapshot", () => {
     const after = server.ask(appendEntries(2, [2, 2], { terms: [2] }));
     server.persist(1);
     expect(server.status.durableIndex).toBe(1);
-    expect(server.replies.size).toBe(0);
+    expect(server.sentReplies.size).toBe(0);
     server.persist(1);
-    expect(server.replies.get(install)).toEqual(installReply(2, true));
-    expect(server.replies.get(old)).toEqual(refused(2));
-    expect(server.replies.get(after)).toBeUndefined();
+    expect(server.sentReplies.get(install)).toEqual(installReply(2, true));
+    expect(server.sentReplies.get(old)).toEqual(refused(2));
+    expect(server.sentReplies.get(after)).toBeUndefined();
     server.persist(1);
-    expect(server.replies.get(after)).toEqual(accepted(2));
+    expect(server.sentReplies.get(after)).toEqual(accepted(2));
   });
 
   test("S4: a reply that was pending before the install leaves once its entries are durable", () => {
@@ -286,9 +286,9 @@ describe("a follower that receives a snapshot", () => {
     const held = server.ask(appendEntries(1, [0, 0], { terms: [1, 1] }));
     const install = server.ask(installSnapshot(1, [5, 1]));
     server.persist(1);
-    expect([server.replies.get(held), server.replies.get(install)]).toEqual([accepted(1), undefined]);
+    expect([server.sentReplies.get(held), server.sentReplies.get(install)]).toEqual([accepted(1), undefined]);
     server.persist(1);
-    expect(server.replies.get(install)).toEqual(installReply(1, true));
+    expect(server.sentReplies.get(install)).toEqual(installReply(1, true));
   });
 
   test("S3: only commits its entries if the log already holds the snapshot's last entry, and replies once they are durable", () => {
@@ -300,9 +300,9 @@ describe("a follower that receives a snapshot", () => {
       committed: [{ index: 1 }, { index: 2 }],
     });
     expect(server.status).toMatchObject({ lastLogIndex: 3, commitIndex: 2, snapshotIndex: 0 });
-    expect(server.replies.get(rpc)).toBeUndefined();
+    expect(server.sentReplies.get(rpc)).toBeUndefined();
     server.persist();
-    expect(server.replies.get(rpc)).toEqual(installReply(1, true));
+    expect(server.sentReplies.get(rpc)).toEqual(installReply(1, true));
   });
 
   test("S3, E4: refuses a snapshot from an earlier term, without resetting the election timer", () => {
@@ -379,7 +379,7 @@ test("S2: the log is kept for followers that can continue at its base, and not f
     leader.persist();
     leader.acceptAll(1);
     leader.compact(through);
-    expect(leader.runTurn((raft) => raft.minFollowerMatchIndex)).toBe(replicated);
+    expect(leader.runTurn((raft) => raft.minReachableMatchIndex)).toBe(replicated);
   }
 });
 

@@ -1,4 +1,4 @@
-import { assert, defined } from "../../../src/base/assert.ts";
+import { assert, requireDefined } from "../../../src/base/assert.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { ManualCluster, type Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
@@ -58,6 +58,6 @@ export class TestCluster extends ManualCluster {
       return leader !== null && leader.status.commitIndex >= (leader.status.noopIndex ?? Infinity);
     };
     this.runUntil(ready, 400);
-    return defined(this.leader, "a leader");
+    return requireDefined(this.leader, "a leader");
   }
 }

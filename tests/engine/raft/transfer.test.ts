@@ -28,7 +28,7 @@ describe("a leader that transfers leadership", () => {
     leader.persist();
     const entries = leader.drainOutbox();
     expect(leader.transferLeadership(2)).toEqual({ kind: "accepted", to: 2 });
-    expect(leader.status).toMatchObject({ role: "leader", transferTo: 2 });
+    expect(leader.status).toMatchObject({ role: "leader", leaderTransferTarget: 2 });
     expect(leader.runTurn((raft) => raft.propose(textCommand("b")))).toEqual({ kind: "transferring", to: 2 });
     expect(leader.changeMembership({ kind: "remove", id: 1 })).toEqual({
       kind: "refused",
@@ -65,7 +65,7 @@ describe("a leader that transfers leadership", () => {
     }
     expect(sent).toEqual([0, 3, 6, 9, 12, 15, 18]);
     expect(leader.events.at(-1)).toEqual({ kind: "transferFailed", term: 1, to: 1 });
-    expect(leader.status).toMatchObject({ role: "leader", transferTo: null });
+    expect(leader.status).toMatchObject({ role: "leader", leaderTransferTarget: null });
     expect(leader.propose("a")).toBe(true);
   });
 
@@ -78,9 +78,9 @@ describe("a leader that transfers leadership", () => {
     if (first === undefined || second === undefined) throw new Error("it asks twice");
     leader.receive(1, first[1], doesNotStand);
     leader.receive(1, second[1], stands);
-    expect(leader.status.transferTo).toBe(1);
+    expect(leader.status.leaderTransferTarget).toBe(1);
     leader.receive(1, second[1], doesNotStand);
-    expect(leader.status.transferTo).toBeNull();
+    expect(leader.status.leaderTransferTarget).toBeNull();
   });
 
   test("dissertation §3.10: chooses the reachable voter with free disk space that has the longest log", () => {
@@ -118,7 +118,7 @@ describe("a follower that receives TimeoutNow", () => {
   test("E2, dissertation §3.10: requests votes without a pre-vote, once its own vote is durable", () => {
     const server = follower();
     const rpc = server.ask(timeoutNow(1));
-    expect(server.replies.get(rpc)).toEqual(stands);
+    expect(server.sentReplies.get(rpc)).toEqual(stands);
     expect(server.status).toMatchObject({ role: "candidate", currentTerm: 2, votedFor: 0 });
     expect(server.drainOutbox()).toEqual([]);
     server.persist();
@@ -140,7 +140,7 @@ describe("a follower that receives TimeoutNow", () => {
     const full = follower();
     full.fillDisk();
     const rpc = full.ask(timeoutNow(1));
-    expect(full.replies.get(rpc)).toEqual(doesNotStand);
+    expect(full.sentReplies.get(rpc)).toEqual(doesNotStand);
     const replaced = new TestServer({
       hardState: { currentTerm: 1, votedFor: 0, abstainsUntil: { index: 1, term: 2 } },
     });

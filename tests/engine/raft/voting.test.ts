@@ -48,21 +48,21 @@ describe("one vote per term", () => {
   test("E1: of two requests in one turn, only one gets the vote", () => {
     const server = new TestServer();
     const [first, second] = server.runTurn((raft) => [
-      server.submitRequest(raft, requestVote(1, 1, [0, 0])),
-      server.submitRequest(raft, requestVote(1, 2, [0, 0])),
+      server.passIncomingRequestToCore(raft, requestVote(1, 1, [0, 0])),
+      server.passIncomingRequestToCore(raft, requestVote(1, 2, [0, 0])),
     ]);
     server.persist();
-    expect(server.replies.get(first ?? 0)).toEqual(voteReply(1, true));
-    expect(server.replies.get(second ?? 0)).toEqual(voteReply(1, false));
+    expect(server.sentReplies.get(first ?? 0)).toEqual(voteReply(1, true));
+    expect(server.sentReplies.get(second ?? 0)).toEqual(voteReply(1, false));
   });
 
   test("E2: the reply leaves once the vote is durable", () => {
     const server = new TestServer();
     const rpc = server.ask(requestVote(1, 1, [0, 0]));
     server.tick(3);
-    expect(server.replies.get(rpc)).toBeUndefined();
+    expect(server.sentReplies.get(rpc)).toBeUndefined();
     server.persist();
-    expect(server.replies.get(rpc)).toEqual(voteReply(1, true));
+    expect(server.sentReplies.get(rpc)).toEqual(voteReply(1, true));
   });
 
   test("E2: a server killed between saving a vote and replying never votes differently in that term", () => {
@@ -71,7 +71,7 @@ describe("one vote per term", () => {
       const server = new TestServer();
       const rpc = server.ask(requestVote(1, 1, [0, 0]));
       server.restart(new Random(seed));
-      expect(server.replies.get(rpc)).toBeUndefined();
+      expect(server.sentReplies.get(rpc)).toBeUndefined();
       const saved = server.disk.hardState.votedFor === 1;
       outcomes.add(saved);
       expect(server.answerTo(requestVote(1, 2, [0, 0]))).toEqual(voteReply(1, !saved));
@@ -84,9 +84,9 @@ describe("one vote per term", () => {
     const rpc = server.ask(requestVote(1, 1, [0, 0]));
     server.ask(requestVote(2, 2, [0, 0]));
     server.persist(1);
-    expect(server.replies.get(rpc)).toBeUndefined();
+    expect(server.sentReplies.get(rpc)).toBeUndefined();
     server.persist();
-    expect(server.replies.get(rpc)).toEqual(voteReply(2, false));
+    expect(server.sentReplies.get(rpc)).toEqual(voteReply(2, false));
   });
 
   test("Raft §5.2: a candidate that is not a member can get a vote", () => {
@@ -216,7 +216,7 @@ describe("pre-votes", () => {
 test("E1: a pre-vote for the current term follows the vote, and a repeated vote is not written again", () => {
   const server = new TestServer({ term: 3, votedFor: 1 });
   expect(server.answerTo(requestVote(3, 2, [0, 0], { preVote: true }))).toEqual(voteReply(3, false));
-  expect(server.replies.get(server.ask(requestVote(3, 1, [0, 0])))).toEqual(voteReply(3, true));
+  expect(server.sentReplies.get(server.ask(requestVote(3, 1, [0, 0])))).toEqual(voteReply(3, true));
 });
 
 test("E7: a leader denies pre-votes however long its election took", () => {

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import type { FileScrubber } from "../../../src/engine/storage/file-scrubber.ts";
 import { DiskReserve } from "../../../src/engine/storage/fs/reserve.ts";
 import { stripLogPadding } from "../../../src/engine/storage/log/log-file.ts";
 import { countRebuilds } from "../../../src/engine/storage/rebuild/damaged-files.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { saveUsers, usersFileForScrubber, usersPath } from "../../../src/engine/storage/users-file.ts";
+import { saveUsers, repairableUsersFile, usersPath } from "../../../src/engine/storage/users-file.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node/node-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -27,17 +27,17 @@ async function sample() {
   await member.checkpoint();
   for (const key of ["b", "c"]) await member.write(put(key, "2"));
   await member.storage.saveCommitIndex({ index: 4, term: 1 }, false);
-  const scrubber = defined(member.storage.fileScrubber, "real storage has one");
+  const scrubber = requireDefined(member.storage.fileScrubber, "real storage has one");
   const save = (): Promise<void> => saveUsers(member.fs, STATE_DIR, IDENTITY, new AuthState());
   await save();
-  scrubber.addRewritableFile(usersFileForScrubber(member.fs, USERS, save));
+  scrubber.addFileRepairableFromMemory(repairableUsersFile(member.fs, USERS, save));
   const found: string[] = [];
   scrubber.onDamage = ({ path }) => void found.push(path);
   return { disk, member, scrubber, found };
 }
 
 async function contentOf({ fs }: Member, path: string): Promise<Uint8Array> {
-  return defined(await fs.readFile(path), `${path} exists`).slice();
+  return requireDefined(await fs.readFile(path), `${path} exists`).slice();
 }
 
 async function flip(member: Member, path: string, at: number): Promise<void> {
@@ -115,7 +115,7 @@ test("I8: the copy of a damaged file takes nothing from the reserve", async () =
   const reserve = new DiskReserve(member.fs, FILES.directory, async () => disk.freeBytes, 400);
   await reserve.resize(() => 10_000);
   const { storage } = await openServerStorage(member.fs, STATE_DIR, IDENTITY.serverId, { reserve });
-  const scrubber = defined(storage.fileScrubber, "real storage has one");
+  const scrubber = requireDefined(storage.fileScrubber, "real storage has one");
   await flip(member, CHECKPOINT, 30);
   disk.capacityBytes = disk.usedBytes;
   await pass(scrubber);

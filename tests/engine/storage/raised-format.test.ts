@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
@@ -45,7 +45,7 @@ async function installSnapshot(follower: Storage, version: number): Promise<stri
   for (const section of sectionsOf(machineAfter([raising(version)]))) await writer.append(section);
   await writer.finish();
   await storage.persist(group(null, compact(1, 1)));
-  const source = defined(await storage.openSnapshot(), "there is a snapshot");
+  const source = requireDefined(await storage.openSnapshot(), "there is a snapshot");
   const bytes = await source.read(0, source.info.totalBytes);
   const incoming = await follower.receiveSnapshot(source.info);
   await incoming.append(bytes);

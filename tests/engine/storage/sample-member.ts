@@ -1,5 +1,5 @@
 /** A state machine on real storage, driven as a node drives it, but step by step. Its segments, chunks and steps are tiny. */
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
@@ -84,11 +84,12 @@ export class Member {
   /** Takes steps of freeing and collecting, and writes the full chunks. */
   async tidy(steps = Infinity): Promise<void> {
     const { store } = this.machine;
-    for (let left = steps; left > 0 && store.reclaimer.reclaimStep(true) !== null; left--);
+    for (let left = steps; left > 0 && store.spaceReclaimer.reclaimStep(true) !== null; left--);
     for (const segments of [store.segments, ...this.#retired]) {
-      if (segments.hasPendingIo) await untilThereIsRoom(() => this.storage.spill(segments));
+      if (segments.hasPendingIo)
+        await untilThereIsRoom(() => this.storage.writeBufferedSegmentData(segments));
     }
-    await this.storage.writeBack(store.segments.tuning.chunkBytes);
+    await this.storage.flushDirtySegmentPages(store.segments.tuning.chunkBytes);
   }
 
   /** `pause` is called between its steps. */
@@ -96,7 +97,7 @@ export class Member {
     return untilThereIsRoom(async () => {
       const index = this.machine.appliedIndex;
       const writer = await this.storage.prepareSnapshot({ index, term: this.#term }, MEMBERS);
-      const frozen = this.machine.freeze();
+      const frozen = this.machine.openFrozenView();
       try {
         await pause();
         if (frozen.segments !== null) await writer.includeSegments(frozen.segments);
@@ -121,7 +122,7 @@ export class Member {
     onTheWay = (piece: Uint8Array, _offset: number) => piece,
   ): Promise<number> {
     return untilThereIsRoom(async () => {
-      const source = defined(await leader.storage.openSnapshot(), "the leader has a snapshot");
+      const source = requireDefined(await leader.storage.openSnapshot(), "the leader has a snapshot");
       await using _ = { [Symbol.asyncDispose]: () => source.close() };
       const incoming = await this.storage.receiveSnapshot(source.info);
       let unsent = source.info.totalBytes;
@@ -133,7 +134,7 @@ export class Member {
         }
         const { state } = await incoming.finish();
         const { segments } = this.machine.store;
-        segments.retireAll();
+        segments.markAllForClosing();
         this.#retired.push(segments);
         this.machine.restore(state);
       } catch (error) {
@@ -148,14 +149,14 @@ export class Member {
 
   /** Resolves to the snapshot in use, as a backup has it. */
   async backup(): Promise<Uint8Array> {
-    const source = defined(await this.storage.openSnapshot(), "there is a snapshot");
+    const source = requireDefined(await this.storage.openSnapshot(), "there is a snapshot");
     return source.read(0, source.info.totalBytes).finally(() => source.close());
   }
 
   /** Resolves when all files that should go are gone. */
   async settled(): Promise<void> {
     await this.tidy(0);
-    await this.storage.spill(this.machine.store.segments);
+    await this.storage.writeBufferedSegmentData(this.machine.store.segments);
   }
 }
 

@@ -94,7 +94,7 @@ async function writeSections(
   writer: Pick<SnapshotWriter, "append" | "finish">,
   machine: KvStateMachine,
 ): Promise<void> {
-  const frozen = machine.freeze();
+  const frozen = machine.openFrozenView();
   for (const section of frozen.sections()) await writer.append(section);
   frozen.release();
   await writer.finish();
@@ -119,7 +119,8 @@ export function digestOf(snapshot: SnapshotContent | null): string | null {
 /** Returns a machine with a copy of the state. */
 export function restored(state: KvState): KvStateMachine {
   const loader = new KvStateLoader(state.appliedIndex);
-  for (const section of encodeStateSections(state)) expect(loader.add(section)).toBeNull();
+  for (const section of encodeStateSections(state))
+    expect(loader.loadSectionOrReturnError(section)).toBeNull();
   const copy = loader.finish();
   if (copy === null) throw new Error("the sections of a state are complete");
   const machine = new KvStateMachine();

@@ -46,7 +46,7 @@ onBothFileSystems((fresh) => {
       hardState: term(0),
       snapshot: null,
       log: { base: LOG_ORIGIN, entries: [] },
-      repairMessages: [],
+      descriptionsOfRepairs: [],
     });
     expect(await fs.listDirectory(stateDir)).toEqual(["server_1", "server_1.json"]);
     expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual(["lock", "state-copy.json", "synced-end"]);
@@ -74,7 +74,7 @@ onBothFileSystems((fresh) => {
       ...puts(5, 7, 3, 60),
       ...puts(12, 3, 3),
     ]);
-    expect(found.repairMessages).toEqual([]);
+    expect(found.descriptionsOfRepairs).toEqual([]);
     const names = (await fs.listDirectory(`${directory}/server_1`)) ?? [];
     expect(names.length).toBeGreaterThan(4);
   });

@@ -5,20 +5,20 @@ import { CLUSTER_V1_FILE_FORMAT } from "../../../src/engine/storage/server-files
 import {
   decodeStateFile,
   encodeStateFile,
-  type ServerState,
+  type StateFileContent,
 } from "../../../src/engine/storage/state-file.ts";
 import { IDENTITY, SPREAD, term } from "./sample-log.ts";
 import { NEWEST_FILE_FORMAT } from "../../../src/engine/storage/raised-format.ts";
 import { longTest } from "../../long-test.ts";
 
 const PATH = "raft_state/server_1.json";
-const STATE: ServerState = {
+const STATE: StateFileContent = {
   identity: IDENTITY,
   hardState: term(17, 2),
   snapshot: null,
   log: [],
 };
-const FULL_STATE: ServerState = {
+const FULL_STATE: StateFileContent = {
   identity: { ...IDENTITY, members: SPREAD, membersFrom: 30 },
   hardState: { currentTerm: 17, votedFor: 2, abstainsUntil: { index: 41, term: 16 } },
   snapshot: "snapshot-40.jsonl",

@@ -16,7 +16,7 @@ const server = (serverId: number, clusterId = "new") => ({ clusterId, serverId }
 
 test("the next cluster gets the latest users and roles, whichever server has saved them", async () => {
   const fs = new MemoryDisk().mount();
-  expect((await loadLatestUsers(fs, "/missing")).isInitial).toBe(true);
+  expect((await loadLatestUsers(fs, "/missing")).hasNeverChanged).toBe(true);
   await fs.makeDirectory("/state");
   await saveUsers(fs, "/state", server(0), usersAfter(1));
   await saveUsers(fs, "/state", server(1), usersAfter(3));
@@ -28,7 +28,7 @@ test("a server does not use what it has saved in another cluster", async () => {
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory("/state");
   await saveUsers(fs, "/state", server(0, "old"), usersAfter(3));
-  expect((await loadSavedUsers(fs, "/state", server(0))).isInitial).toBe(true);
+  expect((await loadSavedUsers(fs, "/state", server(0))).hasNeverChanged).toBe(true);
   expect(authDigest(await loadSavedUsers(fs, "/state", server(0, "old")))).toBe(authDigest(usersAfter(3)));
 });
 

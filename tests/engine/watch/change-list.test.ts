@@ -18,9 +18,9 @@ function changesAt(revisions: readonly number[], compactedRevision = 0): ChangeL
 test("a list has the changes that were added, and can be cut at any revision", () => {
   const list = changesAt([2, 3, 5, 6]);
   expect([list.length, list.firstRevision, list.lastRevision]).toEqual([4, 2, 6]);
-  expect(list.sinceRevision(2)).toBe(list);
+  expect(list.withoutChangesBefore(2)).toBe(list);
   const rests = [3, 4, 6, 7].map((first) =>
-    Array.from(list.sinceRevision(first), ({ modRevision }) => modRevision),
+    Array.from(list.withoutChangesBefore(first), ({ modRevision }) => modRevision),
   );
   expect(rests).toEqual([[3, 5, 6], [5, 6], [6], []]);
 });

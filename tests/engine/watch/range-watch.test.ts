@@ -1,9 +1,9 @@
 import { fullGC, heapStats } from "bun:jsc";
 import { expect, mock, test } from "bun:test";
-import { prefixKeyRange, singleKey } from "../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { RangeWatch, type WatchReceiver } from "../../../src/engine/watch/range-watch.ts";
-import { WatchHub, type HubWatch } from "../../../src/engine/watch/watch-hub.ts";
+import { WatchHub, type WatchSubscriber } from "../../../src/engine/watch/watch-hub.ts";
 import { putMany } from "../kv/command-arbitrary.ts";
 import { applyAll, loaded, sectionsOf } from "../kv/machines.ts";
 import { longTest } from "../../long-test.ts";
@@ -45,7 +45,7 @@ class Fixture {
         if (this.isDrained) action();
         else this.#wake = action;
       },
-      send: (changes) =>
+      sendToClient: (changes) =>
         this.got.push([...changes].map(({ key, modRevision }) => `${key}@${modRevision}`).join()),
       onCaughtUp: () => this.got.push("caught up"),
       onCompacted: (revision) => this.got.push(`compacted at ${revision}`),
@@ -137,7 +137,7 @@ test("W3: a watch works from the compacted revision on, and ends before it", () 
 test("a watch that is removed and added again while it is told of a change is told once", () => {
   const { machine, hub } = new Fixture();
   let calls = 0;
-  const watch: HubWatch = {
+  const watch: WatchSubscriber = {
     range: prefixKeyRange("a"),
     onChanges: () => {
       calls += 1;
@@ -170,7 +170,7 @@ longTest("I3: ranges that are not watched any more take no memory", () => {
 test("W1: the watch of a single key gets its changes when no range is watched", () => {
   const fixture = new Fixture();
   const changed = mock();
-  fixture.hub.add({ range: singleKey("a"), onChanges: changed, onFellBehind: () => {} });
+  fixture.hub.add({ range: singleKeyRange("a"), onChanges: changed, onFellBehind: () => {} });
   fixture.put("a", "b");
   expect(changed.mock.calls.map(([changes, revision]) => [[...changes], revision])).toMatchObject([
     [[{ key: "a" }], 3],
@@ -253,7 +253,7 @@ test.each([
   [4, ["compacted at 4"]],
 ])("W1: a watch that knows revision 2 meets a snapshot that is compacted at %d", (revision, got) => {
   const [leader, follower] = [new Fixture(), new Fixture()];
-  const single = { range: singleKey("b"), onChanges: mock(), onFellBehind: mock() };
+  const single = { range: singleKeyRange("b"), onChanges: mock(), onFellBehind: mock() };
   follower.hub.add(single);
   follower.watch("a", 0);
   follower.put("a1");
@@ -287,14 +287,14 @@ test("a watch that is closed as soon as it has caught up gets no change", () => 
   const receiver = {
     isDrained: true,
     whenDrained: mock(),
-    send: mock(),
+    sendToClient: mock(),
     onCompacted: mock(),
     onCaughtUp: () => watch.close(),
   };
-  const watch: RangeWatch = new RangeWatch(fixture.hub, singleKey("a"), 0, receiver);
+  const watch: RangeWatch = new RangeWatch(fixture.hub, singleKeyRange("a"), 0, receiver);
   watch.start();
   fixture.put("a");
-  expect(receiver.send).not.toHaveBeenCalled();
+  expect(receiver.sendToClient).not.toHaveBeenCalled();
 });
 
 test("a watch is counted until it is closed, however often", () => {

@@ -48,7 +48,7 @@ class Fixture {
     const { machine } = this;
     machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
     this.hub.onEntriesApplied();
-    while (machine.store.reclaimer.reclaimStep(true) !== null);
+    while (machine.store.spaceReclaimer.reclaimStep(true) !== null);
   }
 
   put(key: string): void {
@@ -66,7 +66,7 @@ class Fixture {
         return isDrained();
       },
       whenDrained: (run) => this.tasks.push({ run }),
-      send: (changes) => {
+      sendToClient: (changes) => {
         const formers = [...changes].filter((change) => {
           const id = changes.previousVersionId(change);
           return id !== null && changes.store.version(id).value === "v";

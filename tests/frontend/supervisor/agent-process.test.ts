@@ -7,7 +7,10 @@ test("an agent that cannot be started does not end its frontend, and is started 
   await using directory = await temporaryDirectory();
   const [shell, started] = [`${directory.path}/sh`, `${directory.path}/started`];
   const agent = new BackupAgentProcess([shell, "-c", 'echo "$@" > "$0"', started]);
-  agent.setCluster({ clusterId: "one", members: [{ id: 0, address: "127.0.0.1:1", voter: true }] });
+  agent.ensureRunningForCluster({
+    clusterId: "one",
+    members: [{ id: 0, address: "127.0.0.1:1", voter: true }],
+  });
   await symlink("/bin/sh", shell);
   await agent.stop();
   expect(await Bun.file(started).text()).toBe("--address 127.0.0.1:1\n");

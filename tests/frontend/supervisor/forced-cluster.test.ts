@@ -46,9 +46,9 @@ test("B5, B6: a frontend forces the most complete server once, and sets the othe
 test("B5: a frontend without the flag completes a change that was interrupted, or made by hand", async () => {
   await using supervised = await stoppedCluster();
   await forceNewClusterOnDisk(fs, supervised.stateDirectory, 1, {
-    clusterId: "new",
+    newClusterId: "new",
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
   await (await supervised.supervisor()).adoptExistingCluster();
   await expectOnlySurvivor(supervised, "new");
@@ -68,7 +68,7 @@ test.each(["destroyed", "deleted"])(
 
 test("B6: a frontend repeats a refusal until it has started without the flag", async () => {
   await using supervised = await stoppedCluster();
-  await new ForcedStartMarker(fs, supervised.stateDirectory, "frontend").set("server 3 leads the cluster");
+  await new ForcedStartMarker(fs, supervised.stateDirectory, "frontend").write("server 3 leads the cluster");
   await expect((await supervised.supervisor()).adoptExistingCluster({ revisionBump: 0 })).rejects.toThrow(
     "waits for an operator",
   );

@@ -3,10 +3,13 @@ import type { Cluster } from "../../../src/leader-proxy/cluster.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import { findUnrecordedCluster, adoptableSeeds } from "../../../src/frontend/supervisor/lost-record.ts";
+import {
+  findClusterWithoutClusterJson,
+  seedsToProbeForRunningCluster,
+} from "../../../src/frontend/supervisor/lost-record.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import type { LocalServers } from "../../../src/frontend/supervisor/local-servers.ts";
 import { ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
@@ -20,7 +23,13 @@ async function findAmong(...identities: readonly ServerIdentity[]): Promise<Clus
     const state = { identity, hardState: INITIAL_HARD_STATE, snapshot: null, log: [] };
     await fs.writeFile(`/state/server_${identity.serverId}.json`, encodeStateFile(state));
   }
-  return findUnrecordedCluster(PLAIN_DIALER, fs, "/state", async () => [], createLogger("test"));
+  return findClusterWithoutClusterJson(
+    ANONYMOUS_PLAINTEXT_DIALER,
+    fs,
+    "/state",
+    async () => [],
+    createLogger("test"),
+  );
 }
 
 test("P7: the members are the servers with state files, and those that these name", async () => {
@@ -62,9 +71,9 @@ test.each([
     const local = {
       processes: new ProcessTable("/nowhere/raft_state"),
       addressOf: () => server.address,
-      authenticator: { dialer: PLAIN_DIALER },
+      authenticator: { dialer: ANONYMOUS_PLAINTEXT_DIALER },
     } as unknown as LocalServers;
-    expect(await adoptableSeeds(local, [0], isShared)).toEqual(
+    expect(await seedsToProbeForRunningCluster(local, [0], isShared)).toEqual(
       ids.map((id) => ({ id, address: server.address })),
     );
   },

@@ -8,7 +8,7 @@ import { parseConfig, type Config } from "../../../src/base/config/config.ts";
 import { CurrentCluster } from "../../../src/leader-proxy/current-cluster.ts";
 import { frontEndService } from "../../../src/api/native/frontend-service.ts";
 import { MembershipProxy } from "../../../src/leader-proxy/membership.ts";
-import { routerKeyHandlers, Router } from "../../../src/frontend/router.ts";
+import { createGetAndPutHandlers, Router } from "../../../src/frontend/router.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
@@ -99,7 +99,7 @@ active = 0,1,2
         this.states.push(cluster);
         this.#current.set(cluster);
       },
-      timings: { startRaftTimeoutMs: PATIENT_MS, ...timings },
+      timings: { startRaftRpcTimeoutMs: PATIENT_MS, ...timings },
     });
     return this.#supervisor;
   }
@@ -109,17 +109,17 @@ active = 0,1,2
     if (this.#supervisor === null) throw new Error("there is no supervisor");
     const current = this.#current;
     const service = frontEndService({
-      timeline: journalService(current, null).Timeline,
-      compareMembers: async () => ({}),
+      handleTimelineRpc: journalService(current, null).Timeline,
+      handleCompareMembersRpc: async () => ({}),
       currentCluster: current,
-      keyHandlers: routerKeyHandlers(
+      keyHandlers: createGetAndPutHandlers(
         new Router({ currentCluster: current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS }),
       ),
       membership: this.membership,
       serverManager: this.#supervisor,
       version: "test",
       authorizeServerControl: async () => {},
-      rightsFromUserFiles: () => Promise.reject(new Error("unexpected call")),
+      rightsFromLocallySavedUsers: () => Promise.reject(new Error("unexpected call")),
     });
     return (await service.StartServer({ arg: id }, anonymousCall(PATIENT_MS))).error ?? "";
   }

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:net";
 import { join } from "node:path";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import { MEMBER_BUN_TUNING } from "../../../src/base/config/runtime-settings.ts";
 import { FrontendLock } from "../../../src/frontend/supervisor/frontend-lock.ts";
@@ -170,7 +170,7 @@ describe("StartRaft", () => {
     await using supervised = await Supervised.create();
     supervised.plan({ mute: 1 });
     await expect(
-      (await supervised.supervisor({ startRaftTimeoutMs: 1500 })).startRaft(2),
+      (await supervised.supervisor({ startRaftRpcTimeoutMs: 1500 })).startRaft(2),
     ).rejects.toMatchObject({
       code: "unavailable",
       message: expect.stringMatching(/^no leader was elected in time: .*server 1 does not answer/),
@@ -278,7 +278,7 @@ describe("the next frontend", () => {
     await later.adoptExistingCluster();
     expect(supervised.cluster).toEqual(cluster);
     const record = await readClusterRecord(new OsFileSystem(), supervised.stateDirectory);
-    const { clusterId } = defined(cluster, "a cluster");
+    const { clusterId } = requireDefined(cluster, "a cluster");
     expect(record).toEqual({ state: "started", clusterId, members: initialConfiguration([0, 1]) });
   });
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { ServerClients } from "../../../src/leader-proxy/server-clients.ts";
+import { MemberRpcClients } from "../../../src/leader-proxy/server-clients.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
-import { peerFailures, PeerWatch } from "../../../src/server/peer-watch.ts";
+import { listPeerDialFailures, PeerConnectionMonitor } from "../../../src/server/peer-watch.ts";
 import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";
 import { ScriptedPeers } from "../../server/lifecycle/steps/scripted-peers.ts";
 
@@ -16,7 +16,7 @@ function named(...ips: readonly string[]) {
     new RpcClient(
       "KeyValueStore",
       `m${id}.test:2380`,
-      peers.server.authenticator.dialer.expectingMember({ clusterId: "c", id }),
+      peers.server.authenticator.dialer.withExpectedMember({ clusterId: "c", id }),
     );
   const first = clientOf(1);
   /** Resolves to the machine that answers, or to the error. */
@@ -45,14 +45,14 @@ test.each([
   async (ip, cause, detail) => {
     const { peers, records, faults, call } = named(ip);
     if (ip === "") faults.set("m0", "unknown");
-    void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+    void new PeerConnectionMonitor(peers.running, peers.node, "c").run(peers.stop);
     expect(await call(2000)).toEndWith(detail);
     await peers.pass(30_000);
-    expect(peerFailures(peers.running, peers.node)).toEqual([{ id: 1, cause, detail }]);
+    expect(listPeerDialFailures(peers.running, peers.node)).toEqual([{ id: 1, cause, detail }]);
     expect(peers.lines).toEqual([expect.stringContaining(detail)]);
     records.clear();
     faults.clear();
-    expect([await call(10), peerFailures(peers.running, peers.node)]).toEqual(["m1", []]);
+    expect([await call(10), listPeerDialFailures(peers.running, peers.node)]).toEqual(["m1", []]);
     await peers.pass(500);
     expect(peers.linesWith("connected to a member again")).toHaveLength(1);
   },
@@ -69,7 +69,7 @@ test("N2: a process without files gets calls, but only until the name leads to t
 
 test("N1: a new connection does not wait for a silent name server, which is logged", async () => {
   const { peers, faults, clientOf, call } = named("m1");
-  void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+  void new PeerConnectionMonitor(peers.running, peers.node, "c").run(peers.stop);
   await call(10);
   faults.set("m0", "silent");
   await peers.pass(60_000);
@@ -116,7 +116,7 @@ test.each([
 ])("N5: with the process %p at its name, a member announces itself %d times", async (processId, times) => {
   const { peers, call } = named("m1");
   peers.set(0, { processId });
-  void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+  void new PeerConnectionMonitor(peers.running, peers.node, "c").run(peers.stop);
   await call(10);
   await peers.pass(10_000);
   expect(peers.requestsOf("Announce")).toHaveLength(times);
@@ -132,7 +132,7 @@ test("N2: a member that finds itself at the name of another one warns once, and 
 
 test("N1: an unsteady name server is logged once, and so is its recovery, also without a new connection", async () => {
   const { peers, faults, clientOf, call } = named("m1");
-  void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+  void new PeerConnectionMonitor(peers.running, peers.node, "c").run(peers.stop);
   for (let round = 0; round < 6; round++) {
     if (round % 2 === 0) faults.clear();
     else faults.set("m0", "unknown");
@@ -147,7 +147,7 @@ test("N1: an unsteady name server is logged once, and so is its recovery, also w
 test("N2: a member of the same cluster behind a stale name is not reported as a stranger", async () => {
   const { peers } = named("m2");
   const cluster = { clusterId: "c", members: peers.own.configuration };
-  const clients = new ServerClients(cluster, peers.server.authenticator.dialer);
+  const clients = new MemberRpcClients(cluster, peers.server.authenticator.dialer);
   expect(await peers.outcomeOf(clients.fetchStatusOrFailure(1, 500), 500)).toEqual({
     id: 1,
     status: null,

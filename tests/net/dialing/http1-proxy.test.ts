@@ -4,7 +4,7 @@ import { request } from "node:http";
 import { createServer } from "node:http2";
 import { createServer as createTcpServer, type AddressInfo } from "node:net";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 
 const ADVICE = "forward TCP or HTTP/2";
@@ -26,9 +26,14 @@ test("both members name a proxy between them that forwards calls as HTTP/1.1", a
 
   expect((await fetch(`http://127.0.0.1:${port}/other`, { method: "POST" })).status).toBe(404);
   expect(logged).toEqual([]);
-  for (const dialer of [PLAIN_DIALER, PLAIN_DIALER.expectingMember({ clusterId: "c", id: 1 })])
+  for (const dialer of [
+    ANONYMOUS_PLAINTEXT_DIALER,
+    ANONYMOUS_PLAINTEXT_DIALER.withExpectedMember({ clusterId: "c", id: 1 }),
+  ])
     expect(await callMemberOnce(dialer, address, "Status", {}, 30_000).catch(String)).toContain(ADVICE);
-  expect(PLAIN_DIALER.network.peers.getByAddress(address)?.lastDialFailure?.detail).toContain(ADVICE);
+  expect(ANONYMOUS_PLAINTEXT_DIALER.network.peers.getByAddress(address)?.lastDialFailure?.detail).toContain(
+    ADVICE,
+  );
   expect(logged[0]).toContain(ADVICE);
 });
 
@@ -38,7 +43,7 @@ test("a caller names a proxy that accepts only HTTP/1.1", async () => {
   });
   await once(proxy.listen(0, "127.0.0.1"), "listening");
   const address = `127.0.0.1:${(proxy.address() as AddressInfo).port}`;
-  expect(await callMemberOnce(PLAIN_DIALER, address, "Status", {}, 30_000).catch(String)).toContain(
-    "answers with HTTP/1",
-  );
+  expect(
+    await callMemberOnce(ANONYMOUS_PLAINTEXT_DIALER, address, "Status", {}, 30_000).catch(String),
+  ).toContain("answers with HTTP/1");
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { probePort } from "../../../src/net/dialing/port-probe.ts";
 import { askStatus } from "../../../src/net/probe.ts";
 import { Deployment } from "../../harness/deployment.ts";
@@ -8,7 +8,7 @@ import { longTest } from "../../long-test.ts";
 import { needs } from "../../needs.ts";
 
 test("N3: a missing Unix socket is not taken for a silent one", async () => {
-  const error = await askStatus(PLAIN_DIALER, `${import.meta.dir}/missing.sock:0`, 60_000);
+  const error = await askStatus(ANONYMOUS_PLAINTEXT_DIALER, `${import.meta.dir}/missing.sock:0`, 60_000);
   expect(String(error)).toEndWith("the socket does not exist");
 });
 

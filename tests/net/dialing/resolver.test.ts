@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
-import { Resolver, type LookupResult } from "../../../src/net/dialing/resolver.ts";
+import { Resolver, type IpsOrErrorMessage } from "../../../src/net/dialing/resolver.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 
 function scripted() {
   const time = new VirtualTime();
-  const lookups: ((result: LookupResult) => void)[] = [];
-  const lookUp = () => new Promise<LookupResult>((resolve) => void lookups.push(resolve));
+  const lookups: ((result: IpsOrErrorMessage) => void)[] = [];
+  const lookUp = () => new Promise<IpsOrErrorMessage>((resolve) => void lookups.push(resolve));
   return {
     time,
     lookups,
-    resolver: new Resolver({ isAddress: (host) => host === "ip", lookUp }, time.clock),
+    resolver: new Resolver({ needsNoLookup: (host) => host === "ip", lookUp }, time.clock),
   };
 }
 

@@ -16,7 +16,7 @@ const POD = "m0.raftkv.ns.svc.cluster.local";
 const start = () => NameServer.start({ records: new Map([[POD, ["127.0.0.2", "127.0.0.3"]]]) });
 
 function namesAt(servers: readonly NameServer[], files: Partial<ResolverConfig> = {}): SystemNameResolver {
-  const usual = { hosts: [], search: [], ndots: 1, hasOtherNameServices: false };
+  const usual = { hosts: [], search: [], ndots: 1, usesMoreThanHostsFileAndDns: false };
   return new SystemNameResolver(() => ({
     ...usual,
     servers: servers.map(({ address }) => address),
@@ -47,7 +47,7 @@ test("N1: the files in /etc are read as the C library reads them", () => {
     servers: ["10.0.0.53"],
     search: ["a", "b"],
     ndots: 5,
-    hasOtherNameServices: true,
+    usesMoreThanHostsFileAndDns: true,
   });
   expect(filesOf(texts, { LOCALDOMAIN: "c", RES_OPTIONS: "ndots:2" })).toMatchObject({
     search: ["c"],
@@ -57,7 +57,7 @@ test("N1: the files in /etc are read as the C library reads them", () => {
     hosts: [],
     servers: ["127.0.0.1"],
     ndots: 1,
-    hasOtherNameServices: false,
+    usesMoreThanHostsFileAndDns: false,
   });
 });
 

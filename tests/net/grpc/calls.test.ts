@@ -5,8 +5,8 @@ import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { ClientStream } from "../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
-import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
-import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
+import { streamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
+import { FairScheduler } from "../../../src/net/grpc/server/turn-queue.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
@@ -88,12 +88,12 @@ test("messages stream in both directions", async () => {
 
 test("a client streams many messages, a server answers with one, and the reverse", async () => {
   const { port } = await startServer({
-    "/test.Service/Sum": streaming(async (stream) => {
+    "/test.Service/Sum": streamingMethod(async (stream) => {
       let sum = 0;
       for await (const message of stream) sum += Number(message);
       await stream.send(text(String(sum)));
     }),
-    "/test.Service/Count": streaming(async (stream) => {
+    "/test.Service/Count": streamingMethod(async (stream) => {
       const [last] = await collect(stream);
       for (let i = 1; i <= Number(last); i++) await stream.send(text(String(i)));
     }),
@@ -151,7 +151,7 @@ test("a failed call has the status, the message and the trailers of the error", 
     "/test.Service/Fail": unary(() => {
       throw new GrpcError(STATUS.aborted, message);
     }),
-    "/test.Service/FailLater": streaming(async (stream) => {
+    "/test.Service/FailLater": streamingMethod(async (stream) => {
       await stream.send(text("first"));
       throw new GrpcError(STATUS.dataLoss, message);
     }),
@@ -175,7 +175,7 @@ test("a call ends at its deadline, on both sides", async () => {
   const aborted: string[] = [];
   const { port } = await startServer({
     "/test.Service/Never": unary(() => {}),
-    "/test.Service/Wait": streaming(async ({ signal, call }) => {
+    "/test.Service/Wait": streamingMethod(async ({ signal, call }) => {
       expect(call.remainingMs).toBeLessThanOrEqual(100);
       await new Promise((resolve) => signal.addEventListener("abort", resolve));
       aborted.push("handler");
@@ -192,7 +192,7 @@ test("a call ends at its deadline, on both sides", async () => {
 
 test("a call without a deadline, or with a very long one, is not late", async () => {
   const { port } = await startServer({
-    "/test.Service/Stream": streaming(async (stream) => stream.send(text("x"))),
+    "/test.Service/Stream": streamingMethod(async (stream) => stream.send(text("x"))),
   });
   const client = newClient(port);
   for (const timeoutMs of [Infinity, 1e15]) {
@@ -203,7 +203,7 @@ test("a call without a deadline, or with a very long one, is not late", async ()
 test("a cancelled call aborts its handler", async () => {
   const events: string[] = [];
   const { port } = await startServer({
-    "/test.Service/Wait": streaming(async (stream) => {
+    "/test.Service/Wait": streamingMethod(async (stream) => {
       events.push("begun");
       try {
         for await (const _ of stream);
@@ -240,13 +240,13 @@ test("messages above the limit are refused, on both sides", async () => {
 test("neither side sends more than the other one reads", async () => {
   let sent = 0;
   const { port, server } = await startServer({
-    "/test.Service/Endless": streaming(async (stream) => {
+    "/test.Service/Endless": streamingMethod(async (stream) => {
       for (;;) {
         await stream.send(() => frameMessage(Buffer.alloc(10_000)));
         sent += 1;
       }
     }),
-    "/test.Service/Deaf": streaming(
+    "/test.Service/Deaf": streamingMethod(
       ({ signal }) => new Promise((resolve) => signal.addEventListener("abort", () => resolve())),
     ),
   });
@@ -264,11 +264,11 @@ test("neither side sends more than the other one reads", async () => {
   for (let i = 0; i < 300; i++) expect((await call(client, ECHO, "x")).message).toBe("x");
   expect(sent).toBeWithin(50, 150);
   expect(received).toBeWithin(4, 10);
-  expect(server.heldBytes).toBeLessThan(200_000);
+  expect(server.chargedMemoryBytes).toBeLessThan(200_000);
   endless.call.cancel();
   deaf.call.cancel();
   await upload;
-  await waitFor("nothing is held", () => server.heldBytes === 0);
+  await waitFor("nothing is held", () => server.chargedMemoryBytes === 0);
 });
 
 test("an answer is made when there is room for it", async () => {
@@ -300,7 +300,7 @@ longTest(
       while (performance.now() < endsAtMs);
       each.send(() => text("done"));
       each.end();
-    }, new TurnQueue());
+    }, new FairScheduler());
     const { port, server } = await startServer({ "/test.Service/Slow": slow }, { maxHeldBytes: 32_000_000 });
     const client = await connectedClient(port);
     const request = Buffer.alloc(1_000_000);
@@ -308,7 +308,7 @@ longTest(
       Array.from({ length: 25 }, () => call(client, "/test.Service/Slow", request)),
     );
     expect(answers.map(({ message }) => message)).toEqual(answers.map(() => "done"));
-    await waitFor("nothing is held", () => server.heldBytes < 10_000);
+    await waitFor("nothing is held", () => server.chargedMemoryBytes < 10_000);
   },
 );
 
@@ -329,7 +329,7 @@ longTest("an answer does not wait for large requests that are still arriving", a
     const partial = frameMessage(Buffer.alloc(3_900_000)).subarray(0, -1);
     client.call(ECHO, { timeoutMs: Infinity }, handler).send(partial);
   }
-  await waitFor("more than half of the memory is in use", () => server.heldBytes > 4_500_000);
+  await waitFor("more than half of the memory is in use", () => server.chargedMemoryBytes > 4_500_000);
   expect((await call(client, LAZY)).message).toBe("done");
 });
 
@@ -339,7 +339,7 @@ longTest("a client can send more large requests together than the server may hol
   const request = Buffer.alloc(1_000_000);
   const answers = await Promise.all(Array.from({ length: 100 }, () => call(client, LAZY, request)));
   expect(answers.map(({ message }) => message)).toEqual(answers.map(() => "done"));
-  await waitFor("nothing is held", () => server.heldBytes < 10_000);
+  await waitFor("nothing is held", () => server.chargedMemoryBytes < 10_000);
 });
 
 longTest("a minor garbage collection frees the calls that have ended", async () => {
@@ -356,7 +356,7 @@ longTest("a minor garbage collection frees the calls that have ended", async () 
 
 test("an answer that ends within a message is no success", async () => {
   const { port } = await startServer({
-    [CHAT]: streaming((stream) => stream.send(text("long").subarray(0, -1))),
+    [CHAT]: streamingMethod((stream) => stream.send(text("long").subarray(0, -1))),
   });
   const stream = new ClientStream(newClient(port), CHAT, { timeoutMs: 60_000 });
   expect(await Array.fromAsync(stream).catch(String)).toContain("within a message");

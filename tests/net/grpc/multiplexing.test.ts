@@ -20,8 +20,11 @@ interface Held {
 /** Returns null if the call was not multiplexed. */
 function send(client: GrpcClient, text: string, timeoutMs = 60_000, path = PATH): Promise<Answer> | null {
   const { promise, resolve } = Promise.withResolvers<Answer>();
-  const isSent = client.tryMultiplexedCall(path, frameMessage(Buffer.from(text)), timeoutMs, (answer, end) =>
-    resolve({ ...end, message: answer?.toString() ?? null }),
+  const isSent = client.tryCallOnSharedStream(
+    path,
+    frameMessage(Buffer.from(text)),
+    timeoutMs,
+    (answer, end) => resolve({ ...end, message: answer?.toString() ?? null }),
   );
   return isSent ? promise : null;
 }
@@ -78,13 +81,13 @@ test("a server that does not know the header gets only ordinary calls, and none 
 
 test("the windows of the stream are renewed, and the server holds no memory for answered calls", async () => {
   const { server, client, synced } = await connected();
-  const before = server.heldBytes;
+  const before = server.chargedMemoryBytes;
   const text = "x".repeat(10_000);
   for (let sent = 0; sent < 300; sent++) {
     expect((await send(client, text))?.message).toBe(text);
   }
   await synced();
-  expect(server.heldBytes).toBe(before);
+  expect(server.chargedMemoryBytes).toBe(before);
 });
 
 test("R12: a request that needs pacing, or would overtake one, is left to an ordinary call", async () => {
@@ -123,5 +126,5 @@ test("a client that closes gets its open answers, and then the server holds noth
   expect(send(client, "late")).toBeNull();
   held[0]?.answer(Buffer.from("done"));
   expect((await answer)?.message).toBe("done");
-  while (server.heldBytes > 0) await Bun.sleep(1);
+  while (server.chargedMemoryBytes > 0) await Bun.sleep(1);
 });

@@ -1,7 +1,7 @@
 /** A client or server that sends exactly the frames it is told to, and remembers what it gets. */
 import { connect, createServer, type AddressInfo, type Socket } from "node:net";
 import { PREFACE } from "../../../src/net/grpc/http2/connection.ts";
-import { FLAG, FRAME, type Frame } from "../../../src/net/grpc/http2/frame.ts";
+import { FLAG, FRAME_TYPE, type Frame } from "../../../src/net/grpc/http2/frame.ts";
 import { FrameReader } from "../../../src/net/grpc/http2/frame-reader.ts";
 import { FrameWriter } from "../../../src/net/grpc/http2/frame-writer.ts";
 import { HeaderDecoder } from "../../../src/net/grpc/http2/hpack/header-decoder.ts";
@@ -45,7 +45,7 @@ export class RawPeer {
 
   /** The error code of the last GOAWAY; null: there was none. */
   get goAwayCode(): number | null {
-    return this.received.findLast(({ type }) => type === FRAME.goAway)?.payload.readUInt32BE(4) ?? null;
+    return this.received.findLast(({ type }) => type === FRAME_TYPE.goAway)?.payload.readUInt32BE(4) ?? null;
   }
 
   /** What the other side has not taken. */
@@ -59,14 +59,16 @@ export class RawPeer {
   }
 
   dataOf(streamId: number): Buffer {
-    const frames = this.received.filter((frame) => frame.type === FRAME.data && frame.streamId === streamId);
+    const frames = this.received.filter(
+      (frame) => frame.type === FRAME_TYPE.data && frame.streamId === streamId,
+    );
     return Buffer.concat(frames.map(({ payload }) => payload));
   }
 
   /** The error code with which the other side has reset a stream; null: it has not. */
   resetCodeOf(streamId: number): number | null {
     const reset = this.received.find(
-      (frame) => frame.type === FRAME.resetStream && frame.streamId === streamId,
+      (frame) => frame.type === FRAME_TYPE.resetStream && frame.streamId === streamId,
     );
     return reset?.payload.readUInt32BE(0) ?? null;
   }
@@ -82,11 +84,11 @@ export class RawPeer {
       [],
       Object.entries(fields).map(([name, value]) => new HeaderField(name, value)),
     );
-    this.out.headers(streamId, block, isLast, 16_384);
+    this.out.appendHeaders(streamId, block, isLast, 16_384);
   }
 
   data(streamId: number, payload: Uint8Array, isLast = false): void {
-    this.out.appendFrame(FRAME.data, isLast ? FLAG.endStream : 0, streamId, payload);
+    this.out.appendFrame(FRAME_TYPE.data, isLast ? FLAG.endStream : 0, streamId, payload);
   }
 
   /** Adds the frames of a gRPC call with one message. */
@@ -109,7 +111,7 @@ export class RawPeer {
 
   #receive(frame: Frame): void {
     this.received.push(frame);
-    if (frame.type !== FRAME.headers) return;
+    if (frame.type !== FRAME_TYPE.headers) return;
     const known = this.#headers.get(frame.streamId) ?? {};
     for (const { name, value } of this.#decoder.decode(frame.payload).fields) known[name] = value;
     this.#headers.set(frame.streamId, known);
@@ -134,7 +136,7 @@ export function rawClient(
 ): RawPeer {
   const peer = new RawPeer(connect({ port, host: "127.0.0.1", allowHalfOpen: true }));
   peer.out.appendBytes(PREFACE);
-  peer.out.settings(settings);
+  peer.out.appendSettings(settings);
   peer.flush();
   return peer;
 }
@@ -143,7 +145,7 @@ export function rawClient(
 export async function rawServer(serve: (peer: RawPeer) => void): Promise<number> {
   const server = createServer((socket) => {
     const peer = new RawPeer(socket, PREFACE.length);
-    peer.out.settings([]);
+    peer.out.appendSettings([]);
     peer.flush();
     serve(peer);
   });

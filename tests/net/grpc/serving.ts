@@ -4,7 +4,7 @@ import { GrpcClient, type GrpcClientOptions } from "../../../src/net/grpc/client
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { Method } from "../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server/server.ts";
-import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
+import { streamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
 import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
@@ -31,7 +31,7 @@ const echo: Method = unary((request, call) => {
 });
 
 /** Answers each message with itself. */
-const chat: Method = streaming(async (stream) => {
+const chat: Method = streamingMethod(async (stream) => {
   for await (const message of stream) await stream.send(frameMessage(message));
 });
 

@@ -2,13 +2,13 @@ import { describe, expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import {
   checkPut,
-  checkPutMany,
+  checkPutManyAndCountBytes,
   MAX_PUT_MANY_WRITES,
   parseKey,
   parsePut,
   parsePutMany,
 } from "../../../src/net/wire/arguments.ts";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import type { KeyValue, PutManyArgs } from "../../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
 import { parseRequestId } from "../../../src/engine/kv/commands/write-ids.ts";
@@ -29,7 +29,7 @@ function batchOf(writes: readonly Buffer[], fields: Partial<PutManyArgs> = {}): 
 }
 
 function byteStringOf(text: string): string {
-  return encodeText(text).toString("latin1");
+  return encodeWtf8(text).toString("latin1");
 }
 
 /** Returns the message of an "invalidArgument". */
@@ -46,13 +46,13 @@ function refusal(run: () => unknown): string {
 describe("a Put", () => {
   test("I2: with an empty key, or a key or value over its limit, is refused", () => {
     expect(refusal(() => parseKey(Buffer.alloc(0), limits))).toBe("the key is empty");
-    expect(refusal(() => parseKey(encodeText("ééééé"), limits))).toBe(
+    expect(refusal(() => parseKey(encodeWtf8("ééééé"), limits))).toBe(
       "the key has 10 bytes; the maximum is 8",
     );
     expect(refusal(() => parsePut(putOf({ value: Buffer.alloc(17, "v") }), limits))).toBe(
       "the value has 17 bytes; the maximum is 16",
     );
-    expect(parseKey(encodeText("éééé"), limits)).toBe(byteStringOf("éééé"));
+    expect(parseKey(encodeWtf8("éééé"), limits)).toBe(byteStringOf("éééé"));
     expect(parsePut(putOf({ value: Buffer.alloc(0) }), limits).value).toBe("");
   });
 
@@ -83,7 +83,7 @@ describe("a Put", () => {
 
   test("I1: keeps awkward keys and values exactly", () => {
     for (const text of AWKWARD) {
-      const put = putOf({ key: encodeText(text), value: encodeText(text) });
+      const put = putOf({ key: encodeWtf8(text), value: encodeWtf8(text) });
       expect(parsePut(put, { maxKeyBytes: 9, maxValueBytes: 9 })).toMatchObject({
         key: byteStringOf(text),
         value: byteStringOf(text),
@@ -112,13 +112,13 @@ describe("a Put", () => {
 });
 
 function write(key: string, value: string): Buffer {
-  return encodeWrite({ key: encodeText(key), value: encodeText(value) });
+  return encodeWrite({ key: encodeWtf8(key), value: encodeWtf8(value) });
 }
 
 /** Returns the errors of a frontend and of a server. */
 function refusals(writes: readonly Buffer[], textLimits = limits): readonly string[] {
   return [
-    refusal(() => checkPutMany(batchOf(writes), textLimits)),
+    refusal(() => checkPutManyAndCountBytes(batchOf(writes), textLimits)),
     refusal(() => parsePutMany(batchOf(writes), textLimits)),
   ];
 }

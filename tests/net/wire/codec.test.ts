@@ -8,13 +8,13 @@ import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import type { AppendEntries } from "../../../src/engine/raft/message.ts";
 import {
-  appendEntriesFromWire,
+  appendEntriesRequestFromWire,
   appendEntriesReplyFromWire,
   appendEntriesReplyToWire,
-  appendEntriesToWire,
+  appendEntriesRequestToWire,
   readIndexReplyFromWire,
   requestVoteFromWire,
-  timeoutNowFromWire,
+  timeoutNowRequestFromWire,
   timeoutNowReplyFromWire,
 } from "../../../src/net/wire/codec.ts";
 import { services } from "../../../src/net/wire/definition.ts";
@@ -22,7 +22,7 @@ import type {
   AppendEntriesArgs,
   WireAppendEntriesReply,
   WireMember,
-  Outgoing,
+  MessageToSend,
 } from "../../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
 
@@ -44,17 +44,17 @@ function encoded(fields: object): Buffer {
 }
 
 /** Encodes and decodes the message. */
-function overTheWire(args: Outgoing<AppendEntriesArgs>): AppendEntriesArgs {
+function overTheWire(args: MessageToSend<AppendEntriesArgs>): AppendEntriesArgs {
   const rpc = services.KeyValueStore["AppendEntries"];
   if (rpc === undefined) throw new TypeError("no AppendEntries");
   return rpc.requestDeserialize(rpc.requestSerialize(args)) as AppendEntriesArgs;
 }
 
-function encodedEntries(args: Outgoing<AppendEntriesArgs>): Buffer[] {
+function encodedEntries(args: MessageToSend<AppendEntriesArgs>): Buffer[] {
   return overTheWire(args).entries.map(({ bytes, offset, end }) => bytes.subarray(offset, end));
 }
 
-function replyOverTheWire(reply: Outgoing<WireAppendEntriesReply>): WireAppendEntriesReply {
+function replyOverTheWire(reply: MessageToSend<WireAppendEntriesReply>): WireAppendEntriesReply {
   const rpc = services.KeyValueStore["AppendEntries"];
   if (rpc === undefined) throw new TypeError("no AppendEntries");
   return rpc.responseDeserialize(rpc.responseSerialize(reply)) as WireAppendEntriesReply;
@@ -120,7 +120,7 @@ const request: AppendEntries = {
   ],
 };
 
-const plainArgs: Outgoing<AppendEntriesArgs> = {
+const plainArgs: MessageToSend<AppendEntriesArgs> = {
   term: 2,
   leaderId: 1,
   prevLogIndex: 0,
@@ -130,9 +130,9 @@ const plainArgs: Outgoing<AppendEntriesArgs> = {
   clusterId: "",
 };
 
-function refusal(args: Outgoing<AppendEntriesArgs>): string {
+function refusal(args: MessageToSend<AppendEntriesArgs>): string {
   try {
-    appendEntriesFromWire(overTheWire({ ...plainArgs, ...args }));
+    appendEntriesRequestFromWire(overTheWire({ ...plainArgs, ...args }));
   } catch (error) {
     if (error instanceof RaftKvError && error.code === "invalidArgument") return error.message;
     throw error;
@@ -156,11 +156,15 @@ function batchRefusal(...batch: readonly number[]): string {
 
 describe("messages between servers", () => {
   test("I1: an AppendEntries is decoded exactly, with any keys and values", () => {
-    expect(appendEntriesFromWire(overTheWire(appendEntriesToWire(request, "c")))).toEqual(request);
+    expect(appendEntriesRequestFromWire(overTheWire(appendEntriesRequestToWire(request, "c")))).toEqual(
+      request,
+    );
   });
 
   test("L3: the round of an AppendEntries is not transmitted", () => {
-    const received = appendEntriesFromWire(overTheWire(appendEntriesToWire({ ...request, round: 9 }, "c")));
+    const received = appendEntriesRequestFromWire(
+      overTheWire(appendEntriesRequestToWire({ ...request, round: 9 }, "c")),
+    );
     expect(received.round).toBe(0);
   });
 
@@ -178,10 +182,10 @@ describe("messages between servers", () => {
 
   test("TimeoutNow and its reply are decoded exactly", () => {
     const request = { kind: "timeoutNow", term: 3, leaderId: 0 } as const;
-    expect(timeoutNowFromWire({ ...request, clusterId: "c" })).toEqual(request);
+    expect(timeoutNowRequestFromWire({ ...request, clusterId: "c" })).toEqual(request);
     const reply = { kind: "timeoutNowReply", term: 4, success: true } as const;
     expect(timeoutNowReplyFromWire(reply)).toEqual(reply);
-    expect(() => timeoutNowFromWire({ term: -3, leaderId: 0, clusterId: "" })).toThrow(/term is -3/);
+    expect(() => timeoutNowRequestFromWire({ term: -3, leaderId: 0, clusterId: "" })).toThrow(/term is -3/);
   });
 
   test("L1: a reply with an error contains no read index", () => {
@@ -214,7 +218,7 @@ describe("messages between servers", () => {
 
   test("an entry with only the original fields is a put", () => {
     const entry = { term: 1, key: Buffer.from("k"), value: Buffer.from("v") };
-    const decoded = appendEntriesFromWire(overTheWire({ ...plainArgs, entries: [encoded(entry)] }));
+    const decoded = appendEntriesRequestFromWire(overTheWire({ ...plainArgs, entries: [encoded(entry)] }));
     expect(decoded.entries).toEqual([put(1, 1, { key: "k", value: "v", request: null, routed: null })]);
   });
 
@@ -227,15 +231,18 @@ describe("messages between servers", () => {
   test("the fields of an entry may have any order", () => {
     const [put, term] = [encoded({ key: Buffer.from("k") }), encoded({ term: 9 })];
     const args = { ...plainArgs, entries: [Buffer.concat([put, term])] };
-    const [received] = appendEntriesFromWire(overTheWire(args)).entries;
+    const [received] = appendEntriesRequestFromWire(overTheWire(args)).entries;
     expect(received).toMatchObject({ index: 1, term: 9, payload: { kind: "command" } });
-    const sent = appendEntriesToWire({ ...request, entries: received === undefined ? [] : [received] }, "c");
+    const sent = appendEntriesRequestToWire(
+      { ...request, entries: received === undefined ? [] : [received] },
+      "c",
+    );
     const [again] = encodedEntries(sent);
     expect(fieldsOf(again)).toEqual({ term: 9, key: Buffer.from("k") });
   });
 
   test("entries are encoded as raft.proto says", () => {
-    const [noop, , routed, configuration] = encodedEntries(appendEntriesToWire(request, "c"));
+    const [noop, , routed, configuration] = encodedEntries(appendEntriesRequestToWire(request, "c"));
     expect(noop).toEqual(encoded({ term: 2, kind: "NOOP" }));
     const ids = { clientId: -5, routerId: 2 ** 48, routerCall: 9, routerPending: 4 };
     const fields = { term: 7, key: Buffer.from("k"), value: Buffer.from("v"), ...ids };

@@ -10,7 +10,10 @@ test("the field numbers of the hand-written codecs are those of proto/etcd", () 
   const { HEADER_FIELD: HEADER, ...messages } = constants;
   for (const [name, numbers] of Object.entries(messages)) {
     const type = etcdSchema().lookupType(
-      name.toLowerCase().replaceAll(/(?:^|_)(\w)/g, (_, letter: string) => letter.toUpperCase()),
+      name
+        .replace(/_FIELDS$/, "")
+        .toLowerCase()
+        .replaceAll(/(?:^|_)(\w)/g, (_, letter: string) => letter.toUpperCase()),
     );
     const declared = Object.fromEntries(type.fieldsArray.map((field) => [field.name, field.id]));
     expect<object>("header" in declared ? { header: HEADER, ...numbers } : numbers).toEqual(declared);

@@ -3,11 +3,11 @@ import type protobuf from "protobufjs";
 import { schema } from "../../../src/net/wire/definition.ts";
 import { MessageCodec, RAFT_PROTO_CODEC_OPTIONS } from "../../../src/net/wire/message-codec.ts";
 import { FAST_CODECS } from "../../../src/net/wire/fast-codecs.ts";
-import type { ListWriter } from "../../../src/net/wire/wire.ts";
+import type { RepeatedFieldWriter } from "../../../src/net/wire/wire.ts";
 
 const BY_SCHEMA = { ...RAFT_PROTO_CODEC_OPTIONS, shortcuts: {} };
 
-const list: ListWriter = (out, number) => {
+const list: RepeatedFieldWriter = (out, number) => {
   for (const bytes of [0, 3, 2000]) out.writeField(number, Buffer.alloc(bytes, 8));
 };
 

@@ -9,7 +9,11 @@ import {
   snapshotInfoFromWire,
   snapshotInfoToWire,
 } from "../../../src/net/wire/snapshot-codec.ts";
-import type { InstallSnapshotArgs, WireInstallSnapshotReply, Outgoing } from "../../../src/net/wire/wire.ts";
+import type {
+  InstallSnapshotArgs,
+  WireInstallSnapshotReply,
+  MessageToSend,
+} from "../../../src/net/wire/wire.ts";
 
 const chunk: SnapshotChunk = {
   kind: "snapshotChunk",
@@ -21,13 +25,13 @@ const chunk: SnapshotChunk = {
 };
 
 /** Encodes and decodes the message. */
-function overTheWire(args: Outgoing<InstallSnapshotArgs>): InstallSnapshotArgs {
+function overTheWire(args: MessageToSend<InstallSnapshotArgs>): InstallSnapshotArgs {
   const rpc = services.KeyValueStore["InstallSnapshot"];
   if (rpc === undefined) throw new TypeError("no InstallSnapshot");
   return rpc.requestDeserialize(rpc.requestSerialize(args)) as InstallSnapshotArgs;
 }
 
-function refusal(change: Outgoing<InstallSnapshotArgs>): string {
+function refusal(change: MessageToSend<InstallSnapshotArgs>): string {
   try {
     chunkFromWire(overTheWire({ ...chunkToWire(chunk, "c"), ...change }));
   } catch (error) {

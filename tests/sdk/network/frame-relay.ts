@@ -1,7 +1,7 @@
 /** Passes HTTP/2 on frame by frame, so that a test can act between any two steps of a call. Runs on Node.js, too. */
 import { once } from "node:events";
 import { createServer, Socket, type AddressInfo, type Server } from "node:net";
-import { FLAG, FRAME } from "../../../src/net/grpc/http2/frame.ts";
+import { FLAG, FRAME_TYPE } from "../../../src/net/grpc/http2/frame.ts";
 
 const PREFACE_BYTES = 24;
 const HEADER_BYTES = 9;
@@ -83,9 +83,9 @@ export class FrameRelay {
   #notice({ streams }: Link, frame: Buffer, isFromClient: boolean): void {
     const type = frame.readUInt8(3);
     const id = frame.readUInt32BE(5);
-    const isTrailers = type === FRAME.headers && (frame.readUInt8(4) & FLAG.endStream) !== 0;
-    if (type === FRAME.headers && isFromClient) streams.add(id);
-    if (type === FRAME.resetStream || isTrailers) streams.delete(id);
-    if (type === FRAME.data && frame.length > HEADER_BYTES) this.onStep();
+    const isTrailers = type === FRAME_TYPE.headers && (frame.readUInt8(4) & FLAG.endStream) !== 0;
+    if (type === FRAME_TYPE.headers && isFromClient) streams.add(id);
+    if (type === FRAME_TYPE.resetStream || isTrailers) streams.delete(id);
+    if (type === FRAME_TYPE.data && frame.length > HEADER_BYTES) this.onStep();
   }
 }

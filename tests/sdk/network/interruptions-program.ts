@@ -3,7 +3,7 @@
  * behind stays. The seed decides whether a call has to connect first, and how many turns and microtasks pass between a step and its fault.
  */
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { PROBE_TIMEOUT_BACKOFF } from "../../../src/client-core/endpoint-picker.ts";
 import { LIVENESS_CHECK_INTERVAL_MS } from "../../../src/client-core/silence.ts";
@@ -37,7 +37,7 @@ const INTERRUPTED: ReadonlySet<string> = new Set(["aborted", "closed", "unknownO
  * On a busy machine, the client's probe timeout doubles up to its maximum. Connecting then takes up to two such timeouts, noticing the
  * silence one, and connecting again two. One more is for the call itself.
  */
-const PATIENCE_MS = 6 * defined(PROBE_TIMEOUT_BACKOFF.maxMs, "the probe timeout has a maximum");
+const PATIENCE_MS = 6 * requireDefined(PROBE_TIMEOUT_BACKOFF.maxMs, "the probe timeout has a maximum");
 /** How long the client tries to revoke a lease that it gives up. */
 const REVOKE_MS = 2000;
 const CASES_AT_ONCE = 100;

@@ -1,6 +1,6 @@
 import { expect, setSystemTime, spyOn, test } from "bun:test";
 import { connect, type Schema } from "../../../src/sdk/index.ts";
-import { sendsProgressAfterEvents } from "../../../src/sdk/reading/progress.ts";
+import { etcdSendsProgressAfterEvents } from "../../../src/sdk/reading/progress.ts";
 import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { startProxy } from "../proxy.ts";
@@ -184,5 +184,5 @@ withEachServer(({ it, long }) => {
 
 test("progress is trusted from etcd 3.5.13 on", () => {
   const versions = ["", "3.4.23", "3.5.9", "3.5.12", "3.5.13", "3.6.0", "4.0.0"];
-  expect(versions.filter(sendsProgressAfterEvents)).toEqual(["3.5.13", "3.6.0", "4.0.0"]);
+  expect(versions.filter(etcdSendsProgressAfterEvents)).toEqual(["3.5.13", "3.6.0", "4.0.0"]);
 });

@@ -184,8 +184,8 @@ test.each([
 ])("a page that times out on a connection that %s", async (_, endpoint, expected) => {
   const limits: number[] = [];
   const connection = {
-    endpoint,
-    newBudget: () => ({ deadline: Infinity }),
+    currentEndpoint: endpoint,
+    newTimeBudget: () => ({ deadline: Infinity }),
     async read(_rpc: unknown, { limit }: PageRequest) {
       limits.push(limit);
       throw new KvError("unavailable", "timed out");

@@ -99,7 +99,7 @@ test("a registration and a mirror start over if the revision falls under the sam
   const registration = await servers.resultOf(kv.register("k", "me"));
   const mirror = await servers.resultOf(kv.mirror({ prefix: "k" }));
   await servers.pass(10);
-  connection.endpoint?.abandon();
+  connection.currentEndpoint?.abandon();
   store.revision = 1n;
   store.changes.length = 0;
   store.watchers.clear();

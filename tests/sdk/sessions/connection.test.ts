@@ -9,9 +9,9 @@ import { NO_LEASE, type Refusal } from "./model-store.ts";
 import { DENIED, LOST_ANSWER, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";
 
 const read = (connection: FailoverConnection, options?: CallOptions) =>
-  connection.read(RPCS.range, {}, connection.newBudget(options));
+  connection.read(RPCS.range, {}, connection.newTimeBudget(options));
 const write = (connection: FailoverConnection, options?: CallOptions) =>
-  connection.write(RPCS.put, {}, connection.newBudget(options));
+  connection.write(RPCS.put, {}, connection.newTimeBudget(options));
 
 const OVERLOADED = { code: STATUS.resourceExhausted, details: "too many", reason: "overloaded" };
 const BAD_TOKEN = { code: STATUS.unauthenticated, details: "bad token", reason: "invalidToken" };
@@ -119,7 +119,7 @@ test("a call that is aborted or times out leaves the connection to the others", 
   expect(await servers.codeOf(read(connection, { timeoutMs: 100 }))).toBe("unavailable");
   servers.a.refuse("Range", LOST_ANSWER);
   expect(await servers.codeOf(read(connection, { timeoutMs: 8 }))).toBe("unavailable");
-  expect(connection.endpoint?.address).toBe("a");
+  expect(connection.currentEndpoint?.address).toBe("a");
 });
 
 test("attempts back off, and a timeout has the last cause", async () => {
@@ -211,7 +211,7 @@ test("C2: a write is not sent on a connection that has failed during its check",
   using servers = new ScriptedServers();
   const connection = servers.connect();
   await servers.resultOf(read(connection));
-  connection.endpoint?.abandon();
+  connection.currentEndpoint?.abandon();
   servers.b.before = (method) => method === "MemberList" && (servers.b.state = "FAILED");
   await servers.resultOf(write(connection));
   expect(servers.callsOf("Put")).toEqual(["a Put 1/1/"]);
@@ -309,7 +309,7 @@ test("a server that refuses the client before it has shown its cluster is left",
   using servers = new ScriptedServers();
   const connection = servers.connect(LOGIN);
   await servers.resultOf(read(connection));
-  connection.endpoint?.abandon();
+  connection.currentEndpoint?.abandon();
   servers.b.refuse("MemberList", BAD_TOKEN);
   expect([await servers.codeOf(read(connection)), await servers.codeOf(read(connection))]).toEqual([
     "unauthenticated",

@@ -140,10 +140,10 @@ test.each([
 ])(
   "C2: the status %d %p with the reason %p (of RaftKV: %p) is final, and means %s",
   (code, details, reason, isRaftKv, meaning) => {
-    const { error, effect, remedy } = toAttemptFailure(statusOf({ code, details, reason }), {
+    const { error, writeEffect, remedy } = toAttemptFailure(statusOf({ code, details, reason }), {
       address: "a",
       isRaftKv,
     });
-    expect([`${error.code} ${effect}`, remedy]).toEqual([meaning, null]);
+    expect([`${error.code} ${writeEffect}`, remedy]).toEqual([meaning, null]);
   },
 );

@@ -1,6 +1,6 @@
 /** Stories of whole members with --auto-join, in virtual time. `awaitDesiredSize` checks the members, and every acknowledged write. */
 import { expect } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { describeError } from "../../../src/base/errors.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
@@ -13,7 +13,7 @@ import { atSite } from "../recording/simulated-site.ts";
 
 class Story extends StatefulSetInstallation {
   pod(ordinal: number): SimMachine {
-    return defined(this.site.machines[ordinal], "the site has the machine");
+    return requireDefined(this.site.machines[ordinal], "the site has the machine");
   }
 
   async resize(...sizes: readonly number[]): Promise<void> {
@@ -59,7 +59,7 @@ story("a cluster goes through 1, 2, 1, 3, 5, 3, 0 and 5 members, and over 0 to 3
 
 story("M9: from 7 to 3, the pods vote after SIGTERM until they are removed, also the leader", async (it) => {
   await it.resize(3, 7);
-  const to = defined((await it.site.statusOf(it.pod(6)))?.id, "it runs");
+  const to = requireDefined((await it.site.statusOf(it.pod(6)))?.id, "it runs");
   await callMemberOnce(
     it.site.authenticator.privilegedDialer,
     it.pod(0).address,
@@ -107,7 +107,7 @@ story(
     await it.statefulSet.delete(it.pod(0));
     await it.site.sleep(10_000);
     await it.logs("scale to 1");
-    expect([await it.members(), it.site.writeLedger.acknowledgedWrites]).toEqual(["0 1L", []]);
+    expect([await it.members(), it.site.ledgerOfWrites.acknowledgedWrites]).toEqual(["0 1L", []]);
     it.statefulSet.platform.onCompareAndSwap = () => {};
     it.site.isolatedHosts.clear();
     await it.awaitDesiredSize();
@@ -194,14 +194,14 @@ story(
     await it.resize(1, 0);
     const copy = it.pod(0).drive.volume.copy();
     await it.resize(3, 0);
-    const acknowledged = [...it.site.writeLedger.acknowledgedWrites];
+    const acknowledged = [...it.site.ledgerOfWrites.acknowledgedWrites];
     it.pod(0).drive.mount(copy);
     it.statefulSet.platform.isDown = true;
     await it.statefulSet.scale(1);
     await it.site.sleep(15_000);
     it.statefulSet.platform.isDown = false;
     await it.site.sleep(30_000);
-    expect(it.site.writeLedger.acknowledgedWrites).toEqual(acknowledged);
+    expect(it.site.ledgerOfWrites.acknowledgedWrites).toEqual(acknowledged);
     await it.resize(3);
   },
 );

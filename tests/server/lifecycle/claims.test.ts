@@ -1,9 +1,12 @@
 import { expect, spyOn, test } from "bun:test";
 import { openArchiveSource } from "../../../src/backup/restore-source.ts";
 import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
-import { LISTED_BY_OTHER_CLUSTER_FILE } from "../../../src/engine/storage/server-files.ts";
+import { ADDRESS_CONFLICT_MARKER_FILE } from "../../../src/engine/storage/server-files.ts";
 import { IncomingClusterCalls } from "../../../src/server/lifecycle/facts/callers.ts";
-import { EMPTY_ORIGIN, type ManualIntent } from "../../../src/server/lifecycle/model/intent.ts";
+import {
+  NO_CLUSTER_TOKEN_OR_BACKUP,
+  type ManualMembershipIntent,
+} from "../../../src/server/lifecycle/model/intent.ts";
 import * as restoring from "../../../src/server/lifecycle/steps/restoring.ts";
 import { countedReading } from "../../backup/archive/counted-reading.ts";
 import { memoryArchive, tenPuts } from "../../backup/archive/sample-archive.ts";
@@ -20,9 +23,12 @@ const MISDIRECTED = {
   members: CLAIM.members.with(0, { id: 0, address: "other.test:2380", voter: true }),
 };
 
-function bootstrapping(intent: Partial<ManualIntent> = {}) {
+function bootstrapping(intent: Partial<ManualMembershipIntent> = {}) {
   const peers = new ScriptedPeers();
-  return { peers, created: start(peers, { creationMethod: ALONE, rejoinsIfListed: true, ...intent }) };
+  return {
+    peers,
+    created: start(peers, { creationMethod: ALONE, rejoinsIfListedByCluster: true, ...intent }),
+  };
 }
 
 test("N2: a new single member at a reused IP address ignores the calls for its former owner", async () => {
@@ -49,7 +55,7 @@ test("P19: a single member with --auto-rejoin listens for three seconds, and yie
 });
 
 test("P19: a single member without --auto-rejoin neither listens nor yields", async () => {
-  const { peers, created } = bootstrapping({ rejoinsIfListed: false });
+  const { peers, created } = bootstrapping({ rejoinsIfListedByCluster: false });
   expect(await peers.outcomeOf(created, 100)).toMatchObject({ members: voters(0) });
   expect(await created).not.toHaveProperty("yieldsToClaims");
 });
@@ -102,7 +108,7 @@ test("P19: a single member restores no backup after a call, because it would not
   const backup = await openArchiveSource(source, 0, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
   const { peers, created } = bootstrapping({
-    creationMethod: { ...ALONE, origin: { ...EMPTY_ORIGIN, backupPath: "archive" } },
+    creationMethod: { ...ALONE, origin: { ...NO_CLUSTER_TOKEN_OR_BACKUP, backupPath: "archive" } },
   });
   await call(peers, "RequestVote", { clusterId: "c" });
   expect([await peers.outcomeOf(created, 20_000), peers.linesWith(CALLED).length]).toEqual(["pending", 1]);
@@ -136,12 +142,12 @@ test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]
   const { fs, files } = peers.server;
   const identity = { ...YIELDING, ...fields };
   peers.own.configuration = voters(...ids);
-  const { running, claim } = await serve(peers, identity, { rejoinsIfListed });
+  const { running, claim } = await serve(peers, identity, { rejoinsIfListedByCluster: rejoinsIfListed });
   await claim(MISDIRECTED, "m1");
   expect(await peers.outcomeOf(running, 1100)).toBe("pending");
   await claim(CLAIM, "m1");
   expect(await peers.outcomeOf(running, 1100)).toContain(ends ? "remove --auto-rejoin" : "pending");
-  expect(fs.exists(`${files.directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`)).toBe(ends);
+  expect(fs.exists(`${files.directory}/${ADDRESS_CONFLICT_MARKER_FILE}`)).toBe(ends);
   expect(peers.linesWith("another cluster lists").length > 0).toBe(logs);
   await claim({ ...CLAIM, clusterId: identity.clusterId, members: [] }, "m1");
   expect(peers.linesWith("a duplicate of this member")).toHaveLength(1);
@@ -149,7 +155,7 @@ test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]
 
 test("P19: a past claim does not stop a cluster that shrinks to one member", async () => {
   const peers = new ScriptedPeers();
-  const { running, claim } = await serve(peers, YIELDING, { rejoinsIfListed: true });
+  const { running, claim } = await serve(peers, YIELDING, { rejoinsIfListedByCluster: true });
   await claim(CLAIM, "m1");
   await peers.pass(2000);
   peers.own.configuration = voters(0);
@@ -160,13 +166,13 @@ test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the memb
   const { clock, server } = new ScriptedPeers();
   const callers = new IncomingClusterCalls(clock, server.authenticator.dialer.network.resolver);
   const claim = (members: readonly number[]): boolean =>
-    callers.acceptMembershipNotice({ clusterId: "c", id: 1, members: voters(...members) }, []);
+    callers.acceptClaimRequest({ clusterId: "c", id: 1, members: voters(...members) }, []);
   expect(() => claim(ids)).toThrow("a claim lists the claimed member and its sender");
-  expect(callers.takeMembershipNotice()).toBeNull();
+  expect(callers.takeClaimRequest()).toBeNull();
   claim([0, 1]);
   expect([
-    callers.takeMembershipNotice()?.id,
-    callers.takeMembershipNotice(),
-    callers.relevantCallCount,
+    callers.takeClaimRequest()?.id,
+    callers.takeClaimRequest(),
+    callers.countOfCallsAffectingStartup,
   ]).toEqual([1, null, 1]);
 });

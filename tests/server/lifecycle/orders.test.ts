@@ -1,6 +1,6 @@
 /** The guards of orders, and orders without a platform. The simulator's resizing runs have the usual cases. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { formatRecoveryOrder, parseRecoveryOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { snapshotIndexOf } from "../../../src/engine/storage/server-files.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
@@ -8,7 +8,7 @@ import { takeBackup } from "../../../src/sim/lifecycle/disasters.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { StatefulSetInstallation } from "../../../src/sim/resizing/installation.ts";
-import { awaitLogMatch } from "../../../src/sim/resizing/losses.ts";
+import { awaitPatternInPodLogs } from "../../../src/sim/resizing/losses.ts";
 import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { atSite } from "../recording/simulated-site.ts";
 import { longTest } from "../../long-test.ts";
@@ -39,16 +39,16 @@ function installed(
 }
 
 async function clusterOf({ site }: StatefulSetInstallation): Promise<string> {
-  return defined(await site.statusOf(site.machines[0]), "the first member runs").clusterId;
+  return requireDefined(await site.statusOf(site.machines[0]), "the first member runs").clusterId;
 }
 
 /** Leaves only the last member its volume. */
 async function loseOthers({ site, statefulSet }: StatefulSetInstallation): Promise<void> {
-  const kept = [...site.writeLedger.acknowledgedWrites];
+  const kept = [...site.ledgerOfWrites.acknowledgedWrites];
   await site.sleep(1000);
   for (const pod of statefulSet.pods.slice(0, -1)) statefulSet.replaceVolume(pod, new Volume());
   await site.sleep(2500);
-  site.writeLedger.acknowledgedWrites = kept;
+  site.ledgerOfWrites.acknowledgedWrites = kept;
 }
 
 async function restartWith({ statefulSet }: StatefulSetInstallation, order: string): Promise<void> {
@@ -61,7 +61,7 @@ async function damageLast(
   { site, statefulSet, clients }: StatefulSetInstallation,
   what: "log" | "checkpoint",
 ): Promise<void> {
-  const pod = defined(statefulSet.pods.at(-1), "there is a member");
+  const pod = requireDefined(statefulSet.pods.at(-1), "there is a member");
   await callMemberOnce(site.authenticator.privilegedDialer, pod.address, "TakeSnapshot", {}, 5000);
   for (let left = 3; left > 0; left--) await clients.put(pod);
   // With its held log files, the member could do without the checkpoint.
@@ -76,14 +76,14 @@ async function damageLast(
   for (const { name, parent } of files) parent.remove(name);
   for (const other of statefulSet.pods.slice(0, -1)) statefulSet.replaceVolume(other, new Volume());
   await site.sleep(2500);
-  site.writeLedger.acknowledgedWrites = [];
+  site.ledgerOfWrites.acknowledgedWrites = [];
   clients.expectsNewCluster = true;
   pod.start();
 }
 
 test("an order has one spelling", () => {
   for (const text of ["c@3:force:a", "c:force:a:b+d", "none:restore", "c@1:empty"])
-    expect(formatRecoveryOrder(defined(parseRecoveryOrder(text), text))).toBe(text);
+    expect(formatRecoveryOrder(requireDefined(parseRecoveryOrder(text), text))).toBe(text);
   for (const text of ["", "c", "c:force", "c@x:empty", ":empty", "c:empty:a", "true"])
     expect(parseRecoveryOrder(text)).toBeNull();
 });
@@ -95,8 +95,8 @@ longTest("B9: a force waits for silent members, unless it names them as lost", (
     for (const pod of lost) pod.isStartBlocked = true;
     await loseOthers(it);
     statefulSet.platform.recoveryOrder = `${id}:force:m2`;
-    expect(await awaitLogMatch(it, /files of (.*?) are lost\./)).toBe("m0, m1");
-    statefulSet.platform.recoveryOrder = await awaitLogMatch(it, ORDER);
+    expect(await awaitPatternInPodLogs(it, /files of (.*?) are lost\./)).toBe("m0, m1");
+    statefulSet.platform.recoveryOrder = await awaitPatternInPodLogs(it, ORDER);
     expect(statefulSet.platform.recoveryOrder).toEndWith(":force:m2:m0+m1");
     await site.requireEventually(
       "the record is swapped",
@@ -121,7 +121,9 @@ longTest("B9: wrong orders leave a survivor alone, and say why", () =>
     };
     for (const [order, why] of Object.entries(reasons)) {
       it.statefulSet.platform.recoveryOrder = order;
-      expect(await awaitLogMatch(it, new RegExp(`m2: .* ${order} has no effect: (.*)`))).toStartWith(why);
+      expect(await awaitPatternInPodLogs(it, new RegExp(`m2: .* ${order} has no effect: (.*)`))).toStartWith(
+        why,
+      );
     }
     expect(it.statefulSet.platform.clusterRecord?.clusterId).toBe(id);
   }),
@@ -131,7 +133,7 @@ longTest("B9: the learner of size 2 can be the survivor", () =>
   installed(
     async (it, id) => {
       await loseOthers(it);
-      it.statefulSet.platform.recoveryOrder = await awaitLogMatch(it, ORDER);
+      it.statefulSet.platform.recoveryOrder = await awaitPatternInPodLogs(it, ORDER);
       it.clients.expectsNewCluster = true;
       await it.site.requireEventually(
         "the record is swapped",
@@ -150,18 +152,18 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
   installed(async (it, id) => {
     const { site, statefulSet, clients } = it;
     const [first] = site.machines;
-    const kept = [...site.writeLedger.acknowledgedWrites];
-    const backup = defined(await takeBackup(site, first), "the cluster has a leader");
+    const kept = [...site.ledgerOfWrites.acknowledgedWrites];
+    const backup = requireDefined(await takeBackup(site, first), "the cluster has a leader");
     for (const pod of statefulSet.pods) statefulSet.replaceVolume(pod, new Volume());
     statefulSet.platform.recoveryOrder = "none:restore";
-    expect(await awaitLogMatch(it, /source of none:restore instead, run "(.*?)"/)).toStartWith(
+    expect(await awaitPatternInPodLogs(it, /source of none:restore instead, run "(.*?)"/)).toStartWith(
       "kubectl delete configmap m-cluster",
     );
     statefulSet.logLines = [];
     statefulSet.platform.clusterRecord = null;
     statefulSet.platform.recoveryOrder = `${id}:restore`;
-    statefulSet.platform.recoveryOrder = await awaitLogMatch(it, /recover=(none:restore)/);
-    await awaitLogMatch(it, /(has not arrived)/);
+    statefulSet.platform.recoveryOrder = await awaitPatternInPodLogs(it, /recover=(none:restore)/);
+    await awaitPatternInPodLogs(it, /(has not arrived)/);
     const send = (
       order: string,
       data: Buffer,
@@ -174,14 +176,14 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
     expect(await send(`${id}:restore`, backup)).toContain("needs no backup");
     expect(await send("none:restore", backup, site.authenticator.dialer)).toContain("only a member");
     expect(await send("none:restore", backup.subarray(0, -1))).toBe("");
-    await awaitLogMatch(it, /(has failed)/);
-    site.writeLedger.acknowledgedWrites = kept;
+    await awaitPatternInPodLogs(it, /(has failed)/);
+    site.ledgerOfWrites.acknowledgedWrites = kept;
     clients.expectsNewCluster = true;
     await site.requireEventually(
       "the backup is accepted",
       async () => (await send("none:restore", backup)) === "",
     );
-    await awaitLogMatch(it, /(none:restore has been carried out)/);
+    await awaitPatternInPodLogs(it, /(none:restore has been carried out)/);
     await it.awaitDesiredSize();
   }),
 );
@@ -189,9 +191,9 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
 longTest("B9: without a platform, flags that have met a leader are void, and the advised ones act once", () =>
   installed(async (it, id) => {
     await restartWith(it, `${id}:force:m2`);
-    await awaitLogMatch(it, /m2: .*(is void)/);
+    await awaitPatternInPodLogs(it, /m2: .*(is void)/);
     await loseOthers(it);
-    const flags = await awaitLogMatch(it, /m2: .*"--replace-cluster (.*?)"/);
+    const flags = await awaitPatternInPodLogs(it, /m2: .*"--replace-cluster (.*?)"/);
     it.clients.expectsNewCluster = true;
     await restartWith(it, flags);
     await it.awaitDesiredSize();
@@ -216,14 +218,14 @@ longTest.each(["restore", "empty"])(
   (kind) =>
     installed(async (it, id) => {
       const { site, statefulSet, clients } = it;
-      const kept = kind === "restore" ? [...site.writeLedger.acknowledgedWrites] : [];
-      const backup = defined(await takeBackup(site, site.machines[0]), "the cluster has a leader");
+      const kept = kind === "restore" ? [...site.ledgerOfWrites.acknowledgedWrites] : [];
+      const backup = requireDefined(await takeBackup(site, site.machines[0]), "the cluster has a leader");
       await loseOthers(it);
       for (const pod of kind === "restore" ? statefulSet.pods : []) {
         await pod.drive.disk.mount().writeFile("/backup", backup);
         pod.flags.restore = "/backup";
       }
-      site.writeLedger.acknowledgedWrites = kept;
+      site.ledgerOfWrites.acknowledgedWrites = kept;
       clients.expectsNewCluster = true;
       await restartWith(it, `${id}:${kind}`);
       await it.awaitDesiredSize();
@@ -238,12 +240,12 @@ longTest.each(["restore", "empty"])(
 longTest("B9: members that wait with their files do not take each other for empty", () =>
   installed(async (it, id) => {
     const { site, statefulSet } = it;
-    const late = defined(statefulSet.pods[2], "there are three members");
+    const late = requireDefined(statefulSet.pods[2], "there are three members");
     late.isStartBlocked = true;
     for (const pod of statefulSet.pods) pod.kill();
     await restartWith(it, `${id}:empty`);
-    await awaitLogMatch(it, /m0: .*(has no effect)/);
-    await awaitLogMatch(it, /m1: .*(has no effect)/);
+    await awaitPatternInPodLogs(it, /m0: .*(has no effect)/);
+    await awaitPatternInPodLogs(it, /m1: .*(has no effect)/);
     late.isStartBlocked = false;
     late.start();
     await site.sleep(5000);
@@ -263,17 +265,17 @@ longTest.each([
     async (it, id) => {
       const { site, statefulSet } = it;
       const [pod] = site.machines;
-      const kept = kind === "restore" ? [...site.writeLedger.acknowledgedWrites] : [];
-      const data = defined(await takeBackup(site, pod), "the cluster has a leader");
+      const kept = kind === "restore" ? [...site.ledgerOfWrites.acknowledgedWrites] : [];
+      const data = requireDefined(await takeBackup(site, pod), "the cluster has a leader");
       await damageLast(it, what);
-      site.writeLedger.acknowledgedWrites = kept;
+      site.ledgerOfWrites.acknowledgedWrites = kept;
       // A loop of restarts would fail the story.
       await site.sleep(150_000);
-      expect(await awaitLogMatch(it, ORDER)).toEndWith(advice);
+      expect(await awaitPatternInPodLogs(it, ORDER)).toEndWith(advice);
       expect(statefulSet.logLines.join()).not.toContain("--force-new-cluster");
       const order = (statefulSet.platform.recoveryOrder = `${id}:${kind}`);
       if (kind === "restore") {
-        await awaitLogMatch(it, /(has not arrived)/);
+        await awaitPatternInPodLogs(it, /(has not arrived)/);
         await callMemberOnce(
           site.authenticator.privilegedDialer,
           pod.address,
@@ -309,10 +311,12 @@ longTest.each(["log", "checkpoint"] as const)(
     installed(async (it, id) => {
       const { statefulSet } = it;
       await damageLast(it, what);
-      expect(await awaitLogMatch(it, /m2: .*(stay as they are.*)/)).not.toContain("--force-new-cluster");
-      statefulSet.platform.recoveryOrder = await awaitLogMatch(it, /recover=(\S+:force:m2)/);
+      expect(await awaitPatternInPodLogs(it, /m2: .*(stay as they are.*)/)).not.toContain(
+        "--force-new-cluster",
+      );
+      statefulSet.platform.recoveryOrder = await awaitPatternInPodLogs(it, /recover=(\S+:force:m2)/);
       if (what === "checkpoint")
-        statefulSet.platform.recoveryOrder = `${await awaitLogMatch(it, /m0: .*recover=(\S+):restore/)}:empty`;
+        statefulSet.platform.recoveryOrder = `${await awaitPatternInPodLogs(it, /m0: .*recover=(\S+):restore/)}:empty`;
       await it.awaitDesiredSize();
       expect(await clusterOf(it)).not.toBe(id);
     }),
@@ -327,17 +331,17 @@ longTest(
         const late = statefulSet.pods.slice(3);
         for (const pod of late) pod.kill();
         for (const pod of statefulSet.pods.slice(0, 3)) {
-          statefulSet.replaceClusterFlags.set(pod, `${id}:empty`);
+          statefulSet.recoveryOrderByPod.set(pod, `${id}:empty`);
           statefulSet.replaceVolume(pod, new Volume());
         }
         await site.sleep(2500);
-        site.writeLedger.acknowledgedWrites = [];
+        site.ledgerOfWrites.acknowledgedWrites = [];
         clients.expectsNewCluster = true;
         await site.requireEventually("the founders serve", () => clients.put(site.machines[0]));
         for (const pod of late) pod.start();
         await site.sleep(30_000);
         expect(statefulSet.logLines.filter((line) => line.includes(":force:"))).toEqual([]);
-        await awaitLogMatch(it, /m3: .*(m0, m1, m2 serve another cluster)/);
+        await awaitPatternInPodLogs(it, /m3: .*(m0, m1, m2 serve another cluster)/);
         await restartWith(it, `${id}:empty`);
         await it.awaitDesiredSize();
       },
@@ -353,7 +357,7 @@ longTest("B9: a member that the survivor has released from an order releases the
     for (const pod of statefulSet.pods) pod.kill();
     statefulSet.platform.recoveryOrder = `${id}:force:m0:m1+m2`;
     first.start();
-    await awaitLogMatch(it, /m1: .*(names this member as lost)/);
+    await awaitPatternInPodLogs(it, /m1: .*(names this member as lost)/);
     survivor.start();
     await site.requireEventually("two members serve", () => clients.put(first));
     survivor.kill();

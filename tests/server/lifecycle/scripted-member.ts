@@ -9,20 +9,20 @@ import { MEMBER_STARTING_ERROR_REASON } from "../../../src/leader-proxy/server-c
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { callMemberOnce } from "../../../src/net/probe.ts";
 import * as files from "../../../src/server/files.ts";
-import { membershipNoticeHandler } from "../../../src/server/lifecycle/facts/callers.ts";
+import { createClaimRpcHandler } from "../../../src/server/lifecycle/facts/callers.ts";
 import { readLocalState } from "../../../src/server/lifecycle/facts/read-local.ts";
 import { startMember } from "../../../src/server/lifecycle/member-loop.ts";
 import type { FilesCondition, OwnFiles } from "../../../src/server/lifecycle/model/facts.ts";
 import {
-  type AutomaticIntent,
+  type AutoJoinIntent,
   type BootstrapStep,
-  EMPTY_ORIGIN,
-  type ManualIntent,
+  NO_CLUSTER_TOKEN_OR_BACKUP,
+  type ManualMembershipIntent,
   EXISTING_FILES_ONLY_INTENT,
 } from "../../../src/server/lifecycle/model/intent.ts";
 import { ServingLoop } from "../../../src/server/lifecycle/serving-loop.ts";
 import type { ServerOptions } from "../../../src/server/options.ts";
-import { type ServingParts, createMemberComponents } from "../../../src/server/server.ts";
+import { type LifecycleHookDependencies, createMemberComponents } from "../../../src/server/server.ts";
 import { type ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 export const CONTACTS: readonly string[] = ["m1:2380", "m2:2380"];
@@ -31,16 +31,16 @@ export const BOOTSTRAP: BootstrapStep = {
   kind: "bootstrap",
   id: 0,
   members: voters(0, 1, 2),
-  flagsThatMustMatch: "flags",
+  flagNamesForMismatchError: "flags",
 };
 export const ALONE: BootstrapStep = { ...BOOTSTRAP, members: voters(0) };
-export const AUTOMATIC: AutomaticIntent = {
+export const AUTOMATIC: AutoJoinIntent = {
   kind: "automatic",
   self: { name: "m0", address: "m0:2380", url: "http://m0:2380" },
   peers: { initialMembers: async () => [], at: () => null, ordinalOf: () => null },
   platform: null,
   recoveryOrderText: "",
-  origin: EMPTY_ORIGIN,
+  origin: NO_CLUSTER_TOKEN_OR_BACKUP,
 };
 
 /** What the identity shows of the way in which member 0 has got its files from the scripted cluster. */
@@ -49,7 +49,7 @@ export const JOINED = { clusterId: "c", members: [] };
 
 type Start = (
   peers: ScriptedPeers,
-  intent: Partial<ManualIntent>,
+  intent: Partial<ManualMembershipIntent>,
 ) => Promise<Partial<ServerIdentity> & { readonly condition: FilesCondition }>;
 
 class WouldServe extends Error {}
@@ -59,7 +59,7 @@ export function startsWithoutServing(): Start {
   const spies = new DisposableStack();
   beforeAll(() => {
     spies
-      .use(spyOn(files, "openFiles"))
+      .use(spyOn(files, "openMemberFiles"))
       .mockImplementation((_, condition) => Promise.reject(new WouldServe(condition)));
   });
   afterAll(() => spies.dispose());
@@ -75,14 +75,14 @@ interface Serving {
   readonly health: { leaderLastSeenAtMs: number | null };
   readonly incidents: { readonly recoveryAdvice: string | null | undefined };
   readonly running: Promise<string | null>;
-  readonly claim: ReturnType<typeof membershipNoticeHandler>;
+  readonly claim: ReturnType<typeof createClaimRpcHandler>;
 }
 
 /** Gives the member files, and runs its serving loop. `peers.own` is the status of its node. */
 export async function serve(
   peers: ScriptedPeers,
   identity: ServerIdentity = IDENTITY,
-  intent: Partial<ManualIntent> | AutomaticIntent = {},
+  intent: Partial<ManualMembershipIntent> | AutoJoinIntent = {},
 ): Promise<Serving> {
   const { fs } = peers.server;
   const process = createMemberComponents(optionsOf(peers, intent));
@@ -94,12 +94,12 @@ export async function serve(
     logFeed: { archiveProgress: { statuses: () => [] } },
   };
   const parts = { files: { fs, identity }, node, members: { list: () => [] } };
-  const loop = new ServingLoop(process, local, parts as unknown as ServingParts);
+  const loop = new ServingLoop(process, local, parts as unknown as LifecycleHookDependencies);
   return {
     health: node.health,
     incidents: process.incidents,
     running: loop.runUntilRestartNeeded(peers.stop),
-    claim: membershipNoticeHandler(process, identity, peers.node),
+    claim: createClaimRpcHandler(process, identity, peers.node),
   };
 }
 
@@ -118,7 +118,7 @@ export async function call(
 
 export function optionsOf(
   { server }: ScriptedPeers,
-  intent: Partial<ManualIntent> | AutomaticIntent,
+  intent: Partial<ManualMembershipIntent> | AutoJoinIntent,
 ): ServerOptions {
   return {
     ...server.process.options,

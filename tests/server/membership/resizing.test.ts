@@ -1,20 +1,24 @@
 import { expect, test } from "bun:test";
-import { mayServeClients, nextResize, type WantedSize } from "../../../src/server/membership/resizing.ts";
+import {
+  mayServeClients,
+  nextResize,
+  type DesiredMemberCount,
+} from "../../../src/server/membership/resizing.ts";
 
 /** One letter for each ordinal: a Voter, a Learner, a learner of an Operator, or a voter Elsewhere. Lower case: not caught up. */
-function changeOf(letters: string, size: WantedSize, leader: number): string {
+function changeOf(letters: string, size: DesiredMemberCount, leader: number): string {
   const members = Array.from(letters, (letter, id) => ({
     id,
     ordinal: /[oe]/i.test(letter) ? null : id,
     voter: /[ve]/i.test(letter),
-    isAutoPromoted: !/o/i.test(letter),
+    mayBeAutoPromoted: !/o/i.test(letter),
     isCaughtUp: /[A-Z]/.test(letter),
   }));
   const change = nextResize(members, leader, size);
   return change === null ? "none" : `${change.kind} ${change.id}`;
 }
 
-test.each<[string, WantedSize, number, string]>([
+test.each<[string, DesiredMemberCount, number, string]>([
   ["VL", 2, 0, "none"],
   ["VLl", 3, 0, "none"],
   ["VLL", 3, 0, "promote 1"],
@@ -42,7 +46,7 @@ test.each<[string, WantedSize, number, string]>([
   expect(changeOf(letters, size, leader)).toBe(change);
 });
 
-test.each<[boolean, number, WantedSize, boolean]>([
+test.each<[boolean, number, DesiredMemberCount, boolean]>([
   [true, 1, 1, true],
   [true, 1, 2, true],
   [false, 1, 2, true],

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
@@ -24,7 +24,7 @@ function withKey(story: (site: ClusterSite, late: SimMachine, witness: SimMachin
     await site.learnClusterIdFrom(witness);
     await site.callEtcdApi(witness, etcdRequest("KV/Put", [1, "key"], [2, "value"]));
     await site.sleep(2000);
-    await story(site, defined(site.machines[4], "the fifth member"), witness);
+    await story(site, requireDefined(site.machines[4], "the fifth member"), witness);
   };
   return atSite(1, run, settingsFromSeed(1), 5);
 }
@@ -113,7 +113,9 @@ longTest("a member refuses a user that was deleted while it was down", () =>
 
 function withoutProof(machine: SimMachine): void {
   const proofs = { proofFor: () => null, verifyProof: () => true };
-  machine.systemOverrides = { secretFile: { open: () => proofs, create: () => {}, copy: () => {} } };
+  machine.systemOverrides = {
+    secretFileOperations: { open: () => proofs, create: () => {}, copy: () => {} },
+  };
 }
 
 test("a member needs a login although the others withhold their users from it", () =>
@@ -216,7 +218,7 @@ test("a member that has caught up with AuthDisable forgets that a stopped member
     expect(await read(site, late)).toBe(NEEDS_LOGIN);
     witness.kill();
     for (const machine of site.machines.slice(1, 4)) machine.start();
-    const second = defined(site.machines[1], "the second member");
+    const second = requireDefined(site.machines[1], "the second member");
     await site.requireEventually("AuthDisable", async () =>
       site.isFromExpectedCluster(await site.callEtcdApi(second, etcdRequest("Auth/AuthDisable"))),
     );

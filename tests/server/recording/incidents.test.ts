@@ -3,13 +3,13 @@ import { Journal } from "../../../src/api/journal/journal.ts";
 import { NO_CONNECTION_FLAGS } from "../../../src/health/command-text.ts";
 import { incidentNotes, incidentWarnings } from "../../../src/health/incidents.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
-import { Incidents } from "../../../src/server/recording/incidents.ts";
+import { IncidentTracker } from "../../../src/server/recording/incidents.ts";
 import { systemClock } from "../../../src/server/system.ts";
 
 function member(timeOfDay: () => number) {
   const system = { clock: { ...systemClock, nowMs: () => 0 }, timeOfDay };
   const journal = new Journal({ ...system, memberId: 0, processId: "p", log: { info() {}, warn() {} } });
-  const incidents = new Incidents(journal, system);
+  const incidents = new IncidentTracker(journal, system);
   return { journal, incidents, status: () => ({ clusterId: "a", vitals: incidents.vitals }) as ServerStatus };
 }
 

@@ -3,7 +3,7 @@ import { $ } from "bun";
 import { expect } from "bun:test";
 import { existsSync } from "node:fs";
 import { truncate } from "node:fs/promises";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import type { Problem } from "../../../src/health/problems.ts";
 import { isPossibleLogFileSize } from "../../../src/engine/storage/log/disk-log.ts";
 import { readLogFile } from "../../../src/engine/storage/log/log-file.ts";
@@ -33,7 +33,9 @@ function expectCheck(cluster: Deployment, kinds: readonly string[], note: string
 }
 
 function printed(problem: Problem | undefined, program: string): string[] {
-  return defined(new RegExp(`"${program} ([^"]*)"`).exec(problem?.text ?? "")?.[1], program).split(" ");
+  return requireDefined(new RegExp(`"${program} ([^"]*)"`).exec(problem?.text ?? "")?.[1], program).split(
+    " ",
+  );
 }
 
 /** Leaves the files of a single member in DATA.original, with half of their log. */
@@ -48,11 +50,11 @@ async function truncateLog(cluster: Deployment, signal: NodeJS.Signals, isInReco
     clusterId,
     serverId: 0,
   });
-  const end = defined(entryOffsets.at(-10), "the log has the writes");
+  const end = requireDefined(entryOffsets.at(-10), "the log has the writes");
   const inRecord = [5, 6, 7]
     .map((bytes) => end + bytes)
     .find((size) => !isPossibleLogFileSize(size, entryOffsets));
-  await truncate(path, isInRecord ? defined(inRecord, "most sizes are impossible") : end);
+  await truncate(path, isInRecord ? requireDefined(inRecord, "most sizes are impossible") : end);
   await $`mv ${data} ${data}.original`;
 }
 

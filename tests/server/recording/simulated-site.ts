@@ -1,5 +1,5 @@
 import { drainMicrotasks } from "bun:jsc";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { FaultCounter } from "../../../src/sim/faults/fault-kinds.ts";
 import { ClusterSite } from "../../../src/sim/lifecycle/site.ts";
@@ -29,7 +29,7 @@ export async function atSite(
   );
   story(site).then(resolve, fail);
   for (drainMicrotasks(); Bun.peek.status(promise) === "pending"; drainMicrotasks())
-    defined(timeline.advanceToNextAction(), "the test always has a timer")();
+    requireDefined(timeline.advanceToNextAction(), "the test always has a timer")();
   site.close();
   await promise;
 }

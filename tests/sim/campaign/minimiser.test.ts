@@ -1,9 +1,9 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { fileURLToPath } from "node:url";
-import { minimise } from "../../../src/sim/campaign/minimiser.ts";
+import { minimiseFailingRun } from "../../../src/sim/campaign/minimiser.ts";
 import {
   settingsFromSeed,
-  UNLIMITED_RETRY_WINDOW,
+  RETRY_WINDOW_FITTING_ALL_CALLS,
   type SimulationSettings,
 } from "../../../src/sim/settings.ts";
 import { raftkv, type RunOptions } from "../../cli/raftkv-process.ts";
@@ -58,7 +58,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     const fails = settings.servers >= 3 && settings.faults.includes("kill") && settings.network.loss > 0;
     return fails && settings.faultPhaseUs >= 2_000_000 ? FAILING.violatedProperty : null;
   };
-  const { seed, settings, attemptCount } = await minimise(FAILING, attempt);
+  const { seed, settings, attemptCount } = await minimiseFailingRun(FAILING, attempt);
   expect(seed).toBe(FAILING.seed);
   expect(settings).toEqual({
     ...COMPLEX,
@@ -75,7 +75,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     snapshot: { everyEntries: 0, keepEntries: 0, maxChunkBytes: 100_000 },
     frontends: 1,
     frontendRestart: 0,
-    retryWindow: UNLIMITED_RETRY_WINDOW,
+    retryWindow: RETRY_WINDOW_FITTING_ALL_CALLS,
     batchShare: 0,
     swapShare: 0,
     deleteShare: 0,
@@ -91,22 +91,22 @@ test("the minimised run keeps only the settings that the violation needs", async
     network: { ...COMPLEX.network, ...CONSTANT, duplication: 0, delay: 0 },
     disk: { ...COMPLEX.disk, ...CONSTANT, fsyncError: 0, slow: 0 },
   });
-  expect(await minimise(FAILING, attempt)).toEqual({ seed, settings, attemptCount });
+  expect(await minimiseFailingRun(FAILING, attempt)).toEqual({ seed, settings, attemptCount });
 });
 
 test("a following seed may replace the failing one, but only with the same violation", async () => {
-  const neighbour = await minimise(FAILING, async (seed, { servers }) =>
+  const neighbour = await minimiseFailingRun(FAILING, async (seed, { servers }) =>
     servers === 7 || seed === 103 ? FAILING.violatedProperty : "Convergence",
   );
   expect(neighbour).toMatchObject({ seed: 103, settings: { servers: 1 } });
-  const alone = await minimise(FAILING, async () => "Convergence");
+  const alone = await minimiseFailingRun(FAILING, async () => "Convergence");
   expect(alone.settings).toBe(COMPLEX);
 });
 
 test("the number of attempts is limited", async () => {
   let calls = 0;
-  const options = { maxAttempts: 7, extraSeedCount: 2 };
-  const { attemptCount } = await minimise(
+  const options = { maxAttempts: 7, followingSeedsToTry: 2 };
+  const { attemptCount } = await minimiseFailingRun(
     FAILING,
     async () => (calls++ % 3 === 0 ? FAILING.violatedProperty : null),
     options,

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { describeCampaign } from "../../../src/sim/campaign/report.ts";
-import { FAULT_PAIRS } from "../../../src/sim/faults/fault-kinds.ts";
-import { CampaignTally, type SeedReport } from "../../../src/sim/campaign/tally.ts";
+import { describeMultiSeedRun } from "../../../src/sim/campaign/report.ts";
+import { FAULT_PAIRS_TO_COVER } from "../../../src/sim/faults/fault-kinds.ts";
+import { MultiSeedRunTally, type SeedReport } from "../../../src/sim/campaign/tally.ts";
 
 function report(seed: number, changes: Partial<SeedReport> = {}): SeedReport {
   return {
@@ -19,8 +19,8 @@ function report(seed: number, changes: Partial<SeedReport> = {}): SeedReport {
   };
 }
 
-function tallyOf(reports: readonly SeedReport[]): CampaignTally {
-  const tally = new CampaignTally();
+function tallyOf(reports: readonly SeedReport[]): MultiSeedRunTally {
+  const tally = new MultiSeedRunTally();
   for (const each of reports) tally.add(each);
   return tally;
 }
@@ -45,33 +45,43 @@ function seedsWith(count: number, faults: SeedReport["faults"]): readonly SeedRe
 
 test("a fault that no seed injected fails the campaign only when 500 seeds had it enabled", () => {
   const short = tallyOf(seedsWith(499, { kill: 0, pause: 1 }));
-  expect(short).toMatchObject({ neverInjectedFaults: ["kill"], overdueFaults: [], passed: true });
+  expect(short).toMatchObject({
+    neverInjectedFaults: ["kill"],
+    faultsExpectedButNeverInjected: [],
+    passed: true,
+  });
   const long = tallyOf(seedsWith(500, { kill: 0, pause: 1 }));
-  expect(long).toMatchObject({ neverInjectedFaults: ["kill"], overdueFaults: ["kill"], passed: false });
+  expect(long).toMatchObject({
+    neverInjectedFaults: ["kill"],
+    faultsExpectedButNeverInjected: ["kill"],
+    passed: false,
+  });
   expect(long.faults).toContainEqual({ kind: "pause", seeds: 500, injected: 500 });
 });
 
 test("the summary mentions a rare fault that did not happen, and still says that every property held", () => {
   const tally = tallyOf(seedsWith(60, { kill: 3, replacedRemoved: 0 }));
-  const lines = describeCampaign({ tally, firstSeed: 0, requestedSeedCount: 60, elapsedSeconds: 7 });
+  const lines = describeMultiSeedRun({ tally, firstSeed: 0, requestedSeedCount: 60, elapsedSeconds: 7 });
   expect(lines[0]).toBe("seeds 0 to 59: every property held");
   expect(lines.join("\n")).toContain("No seed injected replacedRemoved. That is normal for so few seeds.");
   expect(lines.join("\n")).not.toContain("FAILED");
 });
 
 test("the summary lists the faults that happened together in the fewest seeds", () => {
-  const others = FAULT_PAIRS.filter((pair) => pair !== "stop + kill" && pair !== "kill + diskFull");
+  const others = FAULT_PAIRS_TO_COVER.filter((pair) => pair !== "stop + kill" && pair !== "kill + diskFull");
   const tally = tallyOf([
     report(1, { pairs: [...others, "stop + kill"] }),
     report(2, { pairs: others }),
     report(3, { pairs: others }),
   ]);
-  expect(tally.faultPairs.slice(0, 3)).toEqual([
+  expect(tally.seedCountsPerFaultPair.slice(0, 3)).toEqual([
     { pair: "kill + diskFull", seeds: 0 },
     { pair: "stop + kill", seeds: 1 },
     { pair: "partition + oneWayPartition", seeds: 3 },
   ]);
-  const text = describeCampaign({ tally, firstSeed: 1, requestedSeedCount: 3, elapsedSeconds: 1 }).join("\n");
+  const text = describeMultiSeedRun({ tally, firstSeed: 1, requestedSeedCount: 3, elapsedSeconds: 1 }).join(
+    "\n",
+  );
   expect(text).toContain("in the fewest seeds:\n     0  kill + diskFull\n     1  stop + kill\n");
 });
 

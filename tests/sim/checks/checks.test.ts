@@ -5,16 +5,16 @@ import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../../src/engine/raft/status.ts";
 import { LOG_ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
-import { Checks } from "../../../src/sim/checks/checks.ts";
+import { InvariantCheckers } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 
-function newChecks(initial: Configuration): Checks {
-  return new Checks({
+function newChecks(initial: Configuration): InvariantCheckers {
+  return new InvariantCheckers({
     timeline: new Timeline(),
     initialConfiguration: initial,
-    retryWindowCalls: 9,
+    maxCallsInRetryWindow: 9,
     leaseClockSpeedup: 1,
   });
 }
@@ -60,7 +60,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
     hasRecentlyResigned: false,
     configuration,
     configurationIndex: 0,
-    transferTo: null,
+    leaderTransferTarget: null,
   };
   return {
     status: () => status,
@@ -75,12 +75,12 @@ function recovered(serverId: number, members: Configuration): RecoveredStorage {
     hardState: INITIAL_HARD_STATE,
     snapshot: null,
     log: { base: LOG_ORIGIN, entries: [] },
-    repairMessages: [],
+    descriptionsOfRepairs: [],
   };
 }
 
 /** Marks the log of server `id`, and its vote for itself, as durable. */
-function makeDurable(checks: Checks, id: number, checked: ObservedNode): void {
+function makeDurable(checks: InvariantCheckers, id: number, checked: ObservedNode): void {
   const { currentTerm, lastLogIndex } = checked.status();
   const entries = Array.from({ length: lastLogIndex }, (_, at) => checked.entryAt(at + 1));
   checks.expectedDiskOf(id).onPersisted({
@@ -90,7 +90,7 @@ function makeDurable(checks: Checks, id: number, checked: ObservedNode): void {
 }
 
 /** Server 0 has committed an entry in term 7. Each server is the only member of its own configuration. */
-function afterTermSeven(): Checks {
+function afterTermSeven(): InvariantCheckers {
   const checks = newChecks(ALONE);
   checks.onServerStarted(0, recovered(0, ALONE), false);
   checks.onServerStarted(1, recovered(1, initialConfiguration([1])), false);
@@ -100,7 +100,7 @@ function afterTermSeven(): Checks {
   return checks;
 }
 
-function ofTerm(checks: Checks, term: number): ObservedNode {
+function ofTerm(checks: InvariantCheckers, term: number): ObservedNode {
   const log = { currentTerm: term, entries: [[term, NOOP]] as const, commitIndex: 0 };
   const checked = leader(1, log, initialConfiguration([1]));
   makeDurable(checks, 1, checked);
@@ -121,7 +121,7 @@ test("G11: a snapshot may lack only the answers that were reported as lost", () 
   const { stateMachineChecker } = newChecks(ALONE);
   const routed = { routerId: 5, routerCall: 1, pending: 1 };
   const put = { kind: "put", key: "k", value: "v", request: null, routed } as const;
-  stateMachineChecker.onApplyBegin(1, put);
+  stateMachineChecker.tryApplyToReferenceModel(1, put);
   const without = new KvStateMachine(9);
   without.apply(1, { ...put, routed: null });
   without.retryWindow.sessions.remember(1, routed, null);
@@ -149,7 +149,9 @@ test("P9: a server that lost its disk neither votes nor asks for votes until it 
   const checks = afterTermSeven();
   checks.onDiskReplaced(1, { currentTerm: 9, votedFor: 1, abstainsUntil: { index: 1, term: 9 } });
   const request = { kind: "requestVote", term: 10, candidateId: 1, lastLogIndex: 0, lastLogTerm: 0 } as const;
-  expect(() => checks.checkRequest(1, { ...request, preVote: true })).toThrow("has not caught up");
+  expect(() => checks.checkOwnVoteIfRequestVote(1, { ...request, preVote: true })).toThrow(
+    "has not caught up",
+  );
   const granted = { kind: "requestVoteReply", term: 10, voteGranted: true } as const;
   const asked = { ...request, candidateId: 0, preVote: false };
   expect(() => checks.checkReply(1, asked, granted, 10)).toThrow("has not caught up");
@@ -169,7 +171,7 @@ test("E1: a server votes once per term, but a vote for itself ends with its file
       hardState: { currentTerm: 7, votedFor, abstainsUntil: null },
       writes: [],
     });
-    if (votedFor === 2) checks.checkRequest(2, { ...request, candidateId: 2 });
+    if (votedFor === 2) checks.checkOwnVoteIfRequestVote(2, { ...request, candidateId: 2 });
     else checks.checkReply(2, { ...request, candidateId: votedFor }, granted, 7);
   };
   votes(2);
@@ -243,10 +245,10 @@ test("L1 to L4: a read must see every write that was acknowledged before it", ()
   checks.onApplied(0, 2, command, result);
   checks.clientResponseChecker.checkWriteAck(0, command, result, 2);
   expect(() =>
-    checks.clientResponseChecker.checkRead(1, checks.clientResponseChecker.acknowledgedIndex, 2),
+    checks.clientResponseChecker.checkRead(1, checks.clientResponseChecker.highestIndexAckedToClients, 2),
   ).not.toThrow();
   expect(() =>
-    checks.clientResponseChecker.checkRead(1, checks.clientResponseChecker.acknowledgedIndex, 1),
+    checks.clientResponseChecker.checkRead(1, checks.clientResponseChecker.highestIndexAckedToClients, 1),
   ).toThrow("entry 2 was acknowledged before the read");
 });
 
@@ -275,18 +277,20 @@ test("L1, L3: a leader confirms a read index when a majority has replied to mess
   const { sentRequestCount } = checks.readIndexChecker;
   const onReply = checks.readIndexChecker.onSend(0, 1, request);
   onEarlierReply(reply);
-  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, true)).toThrow(
-    "no majority of 0 1 2 has replied",
-  );
+  expect(() =>
+    checks.readIndexChecker.checkMajorityConfirmedLeadership(status, sentRequestCount, true),
+  ).toThrow("no majority of 0 1 2 has replied");
   onReply({ ...reply, term: 2 });
-  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, true)).toThrow(
-    "no majority of 0 1 2 has replied",
-  );
+  expect(() =>
+    checks.readIndexChecker.checkMajorityConfirmedLeadership(status, sentRequestCount, true),
+  ).toThrow("no majority of 0 1 2 has replied");
   onReply(reply);
-  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, true)).not.toThrow();
-  expect(() => checks.readIndexChecker.checkConfirmation(status, sentRequestCount, false)).toThrow(
-    "does not lead",
-  );
+  expect(() =>
+    checks.readIndexChecker.checkMajorityConfirmedLeadership(status, sentRequestCount, true),
+  ).not.toThrow();
+  expect(() =>
+    checks.readIndexChecker.checkMajorityConfirmedLeadership(status, sentRequestCount, false),
+  ).toThrow("does not lead");
 });
 
 /** Returns a function that starts server 1 after a repair has cut off its committed entry 2. Server 0 has `held` entries. */
@@ -300,7 +304,7 @@ function cutting(members: Configuration, held: number): () => void {
   });
   for (const { id } of members) checks.onServerStarted(id, withEntries(id, id === 0 ? held : 2), false);
   return () => {
-    checks.onRepaired(1, withEntries(1, 1));
+    checks.recordAndClassifyRepair(1, withEntries(1, 1));
     checks.onServerStarted(1, withEntries(1, 1), true);
   };
 }

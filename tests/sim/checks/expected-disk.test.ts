@@ -50,7 +50,7 @@ function recovered(
             fileSizeAndChecksum: { size: 1, checksum: 0 },
           },
     log: { base, entries: [...entries] },
-    repairMessages: [],
+    descriptionsOfRepairs: [],
   };
 }
 

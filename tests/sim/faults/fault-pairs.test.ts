@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import {
   FaultCounter,
-  FAULT_PAIRS,
+  FAULT_PAIRS_TO_COVER,
   RANDOM_FAULTS,
   type FaultPair,
 } from "../../../src/sim/faults/fault-kinds.ts";
@@ -20,7 +20,7 @@ test("faults form a pair if one follows the other within half a second, in eithe
   expect(new Set(faults.overlappingPairs)).toEqual(
     new Set(["partition + stop", "partition + snapshotTaken"]),
   );
-  expect(FAULT_PAIRS).toContainValues([...faults.overlappingPairs]);
+  expect(FAULT_PAIRS_TO_COVER).toContainValues([...faults.overlappingPairs]);
 });
 
 test("in 300 seeds, any two random faults can begin together in at least 20", () => {

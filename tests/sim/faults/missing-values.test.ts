@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { isLogFile } from "../../../src/engine/storage/server-files.ts";
 import { Clients } from "../../../src/sim/lifecycle/clients.ts";
 import { recreateLostValueFiles } from "../../../src/sim/lifecycle/disk-faults.ts";
@@ -10,16 +10,16 @@ import { settingsFromSeed } from "../../../src/sim/settings.ts";
 import { longTest } from "../../long-test.ts";
 
 function loseOldestValues(
-  { writeLedger }: ClusterSite,
+  { ledgerOfWrites }: ClusterSite,
   { drive: { volume } }: SimMachine,
   what: "file" | "content",
 ): void {
-  const found = defined(
+  const found = requireDefined(
     volume.dataFiles().find(({ name }) => name.endsWith(".values")),
     "values were written",
   );
   const { parent, name, file } = found;
-  writeLedger.damageFile(volume, found, () =>
+  ledgerOfWrites.applyAndRecordDamage(volume, found, () =>
     what === "file" ? parent.remove(name) : file.overwrite(0, new Uint8Array(file.size)),
   );
 }
@@ -49,7 +49,7 @@ async function loseLastCopy(site: ClusterSite): Promise<void> {
   }
   await site.requireEventually("a write", () => clients.put(others[0] ?? behind));
   loseOldestValues(site, behind, "file");
-  expect(site.writeLedger.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
+  expect(site.ledgerOfWrites.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
   for (const machine of others) loseOldestValues(site, machine, "content");
   behind.start();
   expect(await site.pollUntil(() => clients.put(behind), 5000)).toBe(false);

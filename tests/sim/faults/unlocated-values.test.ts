@@ -36,7 +36,7 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
     "segment-1.keys",
     [1, 2, 3, 4].map((write) => `key${write}`.padStart(48)).join(""),
   );
-  ledger.damageFile(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
+  ledger.applyAndRecordDamage(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
   expect([...ledger.unreadableWrites()]).toEqual([]);
   after.set("set-aside-1", before);
   own.root.set("server_0", after);

@@ -1,9 +1,9 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
 
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { OperationHistory, describeOperation } from "../../../src/sim/linearizability/history.ts";
 import { checkLinearizability, type Verdict } from "../../../src/sim/linearizability/linearizability.ts";
-import { PendingAccesses, StepBudget } from "../../../src/sim/linearizability/pending-accesses.ts";
+import { UnlinearizedAccesses, SearchBudget } from "../../../src/sim/linearizability/pending-accesses.ts";
 import { Random } from "../../../src/base/random.ts";
 import { buildRegister, type RegisterValue } from "../../../src/sim/linearizability/register-access.ts";
 import { VisitedStates } from "../../../src/sim/linearizability/linearization-search.ts";
@@ -161,14 +161,14 @@ describe("visited states", () => {
   test("cover the states that differ only in having more unknown writes placed", () => {
     const text =
       "a: put 1 [0,?]  b: put 2 [0,?]  c: put 1 [0,9]  c: put 2 [0,9]  d: get 1 [5,9]  d: get 2 [5,9]";
-    const budget = new StepBudget(10_000);
+    const budget = new SearchBudget(10_000);
     const { accesses, initialValue } = buildRegister(parseHistory(text));
     const states = new VisitedStates(budget);
-    const pending = new PendingAccesses(accesses, budget);
+    const pending = new UnlinearizedAccesses(accesses, budget);
     const [one, two, known] = [0, 1, 2] as const;
     const isNew = (placed: readonly number[], held: RegisterValue | null = null): boolean => {
       pending.rewindTo(0);
-      for (const i of placed) pending.linearize(defined(accesses[i], "an access"));
+      for (const i of placed) pending.linearize(requireDefined(accesses[i], "an access"));
       return states.addIfUnexplored(pending, held);
     };
     expect(isNew([one])).toBe(true);

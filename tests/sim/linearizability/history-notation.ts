@@ -13,7 +13,7 @@
  *
  * "" is the empty string.
  */
-import { assert, defined } from "../../../src/base/assert.ts";
+import { assert, requireDefined } from "../../../src/base/assert.ts";
 import {
   OperationHistory,
   type HistoryOperation,
@@ -77,5 +77,5 @@ function valueOf(word: string | undefined): Value {
 }
 
 function textOf(word: string | undefined): string {
-  return defined(word, "a value") === `""` ? "" : defined(word, "a value");
+  return requireDefined(word, "a value") === `""` ? "" : requireDefined(word, "a value");
 }

@@ -31,7 +31,7 @@ export const clientMutants: readonly Mutant[] = [
     violates: "Committed before acknowledged",
     what: "A put is acknowledged when it is in the leader's log.",
     file: "src/engine/node/proposer.ts",
-    find: "    this.#pendingWrites.add({ index, term, bytes: command.length, settle });\n",
+    find: "    this.#pendingWrites.add({ index, term, commandBytes: command.length, settle });\n",
     replace: '      settle({ kind: "done", result: { kind: "settleApplied" } });\n',
   },
   {

@@ -10,7 +10,7 @@ export const diskMutants: readonly Mutant[] = [
     violates: "Recovery",
     what: "Entries are reported as durable while they are in the page cache only.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await log.sync();\n    endMark",
+    find: "    await diskLog.sync();\n    endMark",
     replace: "    endMark",
   },
   {
@@ -53,8 +53,8 @@ export const diskMutants: readonly Mutant[] = [
     violates: "Recovery",
     what: "A failed fsync is repeated, and its success is trusted.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "    await this.#appendFile?.sync();\n",
-    replace: "    await this.#appendFile?.sync().catch(() => this.#appendFile?.sync());\n",
+    find: "    await this.#lastFileHandle?.sync();\n",
+    replace: "    await this.#lastFileHandle?.sync().catch(() => this.#lastFileHandle?.sync());\n",
     focus: FAILING_FSYNCS,
   },
 ];

@@ -48,8 +48,8 @@ export const electionMutants: readonly Mutant[] = [
     violates: "Follower without a leader starts an election",
     what: "A denied vote or pre-vote resets the election timer.",
     file: "src/engine/raft/election.ts",
-    find: "  if (request.preVote) {\n    if (electionTimeoutAdvantageMs(",
-    replace: "  state.resetElectionTimer();\n  if (request.preVote) {\n    if (electionTimeoutAdvantageMs(",
+    find: "  if (request.preVote) {\n    if (rivalTimeoutMinusOwnMs(",
+    replace: "  state.resetElectionTimer();\n  if (request.preVote) {\n    if (rivalTimeoutMinusOwnMs(",
   },
   {
     name: "term-not-saved",

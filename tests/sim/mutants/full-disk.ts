@@ -32,7 +32,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     violates: "Full disk",
     what: "A leader with a full disk stays leader although others have free space.",
     file: "src/engine/raft/transfer.ts",
-    find: "if (state.diskFull && othersHaveDiskSpace(state, leader)) transferLeadership(state, null);",
+    find: "if (state.diskFull && hasFollowerQuorumWithDiskSpace(state, leader)) transferLeadership(state, null);",
     replace: "if (state.diskFull && state.currentTerm < 0) transferLeadership(state, null);",
     focus: targeting("fillLeadersDisk"),
   },

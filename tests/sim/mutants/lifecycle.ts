@@ -10,8 +10,8 @@ export const lifecycleMutants: readonly Mutant[] = [
     violates: "Ports stay open",
     what: "A new member closes its ports when it has its files, and opens them again.",
     file: "src/server/lifecycle/steps/new-server.ts",
-    find: "newServer.openPorts ?? new OpenPorts(newServer.system)",
-    replace: "new OpenPorts(newServer.system)",
+    find: "newServer.openPorts ?? new ListeningPorts(newServer.system)",
+    replace: "new ListeningPorts(newServer.system)",
     caughtBy: "opens it again",
     focus: among(1, "EIO"),
   },
@@ -22,7 +22,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     violates: "Last copy is kept",
     what: "A values file that cannot be read is replaced with zeros.",
     file: "src/engine/kv/store/segment-set.ts",
-    find: "if (error instanceof UnreadableValueError) return null;",
+    find: "if (error instanceof ValueReadIoError) return null;",
     replace: "",
     also: [
       {

@@ -10,12 +10,12 @@ export const outageMutants: readonly Mutant[] = [
     violates: "A majority serves",
     what: "Followers connect to each other only for an election, and look the names up first.",
     file: "src/net/peer-transport.ts",
-    find: "priorityClient.grpc.ensureConnected();",
-    replace: "void priorityClient;",
+    find: "clientForControlMessages.grpc.ensureConnected();",
+    replace: "void clientForControlMessages;",
     also: [
       {
         file: "src/net/dialing/dial.ts",
-        find: "this.#plan.candidateIps(resolved)",
+        find: "this.#plan.chooseIpsToTry(resolved)",
         replace:
           "(this.#unsubscribeLookup === null && resolver.lookupErrorFor(this.#host) === null ? resolved : [])",
       },

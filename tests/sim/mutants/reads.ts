@@ -11,7 +11,7 @@ export const readMutants: readonly Mutant[] = [
     what: "A leader answers a read without confirming that it still leads.",
     file: "src/engine/raft/reads.ts",
     find: "role.readRounds.add(id, currentReadIndex(state, role));",
-    replace: "state.readOutcomes.push({ readId: id, readIndex: currentReadIndex(state, role) });",
+    replace: "state.readIndexOutcomes.push({ readId: id, readIndex: currentReadIndex(state, role) });",
     focus: PARTITIONS,
   },
   {
@@ -32,8 +32,8 @@ export const readMutants: readonly Mutant[] = [
     violates: "Linearizable reads",
     what: "A server that knows no leader answers a read with its own state.",
     file: "src/engine/node/linearizable-reads.ts",
-    find: "      this.#fail(this.#takeNextGroup(), read);",
-    replace: '      this.#answer(this.#takeNextGroup(), { kind: "ready" });',
+    find: "      this.#fail(this.#takeNextReadGroup(), read);",
+    replace: '      this.#answer(this.#takeNextReadGroup(), { kind: "ready" });',
   },
   {
     name: "reads-not-answered-on-step-down",
@@ -42,7 +42,7 @@ export const readMutants: readonly Mutant[] = [
     violates: "Pending requests are answered",
     what: "Pending reads get no answer when the leader steps down.",
     file: "src/engine/raft/state.ts",
-    find: "      this.readOutcomes.push(...this.role.readRounds.abandon());\n",
+    find: "      this.readIndexOutcomes.push(...this.role.readRounds.abandon());\n",
     replace: "",
     focus: PARTITIONS,
   },

@@ -92,9 +92,9 @@ export const replicationMutants: readonly Mutant[] = [
     violates: "Leader Append-Only",
     what: "A leader removes the last of its uncommitted entries.",
     file: "src/engine/raft/leader.ts",
-    find: "  const finished = progress.finishAppend(request);\n  if (reply.term < state.currentTerm) return;",
+    find: "  const finished = progress.finishAndClassifyAppend(request);\n  if (reply.term < state.currentTerm) return;",
     replace:
-      "  const finished = progress.finishAppend(request);\n  if (state.log.lastIndex > state.commitIndex + 1) {\n    state.log.truncate(state.log.lastIndex);\n    return state.durability.truncate(state.log.lastIndex + 1);\n  }",
+      "  const finished = progress.finishAndClassifyAppend(request);\n  if (state.log.lastIndex > state.commitIndex + 1) {\n    state.log.truncate(state.log.lastIndex);\n    return state.durability.queueTruncation(state.log.lastIndex + 1);\n  }",
     focus: PLAIN,
   },
   {

@@ -10,12 +10,12 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "One cluster",
     what: "Empty members found a cluster although the record names another one.",
     file: "src/server/lifecycle/model/automatic.ts",
-    find: "if (clusters.length > 0 || survey.platformState?.record)",
+    find: "if (clusters.length > 0 || survey.platformState?.clusterRecord)",
     replace: "if (clusters.length > 0)",
     also: [
       {
         file: "src/server/lifecycle/model/automatic.ts",
-        find: "platformState.record !== null && platformState.record.clusterId !== local.replaces",
+        find: "platformState.clusterRecord !== null && platformState.clusterRecord.clusterId !== local.replaces",
         replace: "false",
       },
     ],
@@ -34,7 +34,7 @@ export const resizingMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/server/membership/resizer.ts",
-        find: "nextResize(listed, id, this.#desiredSize?.wanted ?? null) === null",
+        find: "nextResize(listed, id, this.#lastChangeOfDesiredSize?.wanted ?? null) === null",
         replace: "false",
       },
     ],
@@ -60,7 +60,7 @@ export const resizingMutants: readonly Mutant[] = [
     violates: "One cluster",
     what: "Members serve from their files although their order names them as lost.",
     file: "src/server/lifecycle/model/automatic.ts",
-    find: "order.lostMembers.includes(self.name)",
+    find: "recoveryOrder.lostMemberNames.includes(self.name)",
     replace: "false",
     focus: among(3, "majorityLost", "withoutPlatform"),
     caughtBy: "was replaced",

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
-import { LiveCluster } from "../../../src/sim/playback/live-cluster.ts";
+import { InteractiveCluster } from "../../../src/sim/playback/live-cluster.ts";
 import { Player } from "../../../src/sim/playback/player.ts";
 import {
   leaderInFrame,
@@ -12,18 +12,18 @@ import {
 import { describeClusterState } from "../../../src/sim/playback/summary.ts";
 import { longTest } from "../../long-test.ts";
 
-function run(live: LiveCluster, ms = 1000): PlaybackFrame {
+function run(live: InteractiveCluster, ms = 1000): PlaybackFrame {
   live.runUntil(live.recording.end + ms);
   return frameAt(live.recording, live.recording.end);
 }
 
 function elected() {
-  const live = new LiveCluster(26);
-  const leader = defined(leaderInFrame(run(live)), "a leader").id;
+  const live = new InteractiveCluster(26);
+  const leader = requireDefined(leaderInFrame(run(live)), "a leader").id;
   return { live, leader, follower: (leader + 1) % 5 };
 }
 
-function distinctLogs({ recording }: LiveCluster, { servers }: PlaybackFrame): Set<string> {
+function distinctLogs({ recording }: InteractiveCluster, { servers }: PlaybackFrame): Set<string> {
   return new Set(
     servers.map((server) =>
       recordedLogEntries(recording, server)
@@ -67,14 +67,14 @@ test("a follower that missed discarded entries gets the snapshot", () => {
 });
 
 longTest("whatever the user does, the servers agree after a repair, and old history is discarded", () => {
-  const live = new LiveCluster(2);
+  const live = new InteractiveCluster(2);
   const random = new Random(2);
   for (let i = 0; i < 500; i += 1) {
     const id = random.int(0, 4);
     random.pick<() => unknown>([
       () => live.write(null, "x", `${i}`),
       () => live.setRunning(id, random.chance(0.7)),
-      () => live.setLinkUp(id, (id + random.int(1, 4)) % 5, random.chance(0.7)),
+      () => live.setLinkConnected(id, (id + random.int(1, 4)) % 5, random.chance(0.7)),
       () => live.fireElectionTimeout(id),
       () => live.takeSnapshot(id),
     ])();
@@ -88,23 +88,23 @@ longTest("whatever the user does, the servers agree after a repair, and old hist
 });
 
 test("a step runs the cluster to the next message, and a step back returns", () => {
-  const live = new LiveCluster(26);
+  const live = new InteractiveCluster(26);
   const player = new Player(live.recording, live);
   const inFlight = (): string[] =>
     frameAt(live.recording, player.playheadMs).messages.map(({ text }) => text);
   player.step();
-  player.advance(10);
+  player.advanceByRealSeconds(10);
   const requests = inFlight();
   expect(requests).toContain("request pre-vote, term 1, log ends at 0(0)");
   player.step();
-  player.advance(10);
+  player.advanceByRealSeconds(10);
   expect(inFlight()).toContain("pre-vote granted, term 1");
   player.stepBack();
   expect(inFlight()).toEqual(requests);
 });
 
 test("a step ends although all servers are down", () => {
-  const live = new LiveCluster(26);
+  const live = new InteractiveCluster(26);
   for (const id of [0, 1, 2, 3, 4]) live.setRunning(id, false);
   live.runToNextPausePoint();
   expect(describeClusterState(run(live, 0))).toBe("No server is running.");

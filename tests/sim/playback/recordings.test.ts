@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { recordScenario } from "../../../src/sim/playback/record-scenario.ts";
 import { recordSimulation } from "../../../src/sim/playback/record-simulation.ts";
 import { recordedLogEntries, frameAt, type Recording } from "../../../src/sim/playback/recording.ts";
@@ -27,7 +27,7 @@ longTest("after each line of each scenario, the recording has the cluster's role
     let cluster = null as ScenarioCluster | null;
     for (const { output } of runScenarioLines(scenario, (started) => (cluster = started))) {
       if (output === null) continue;
-      const line = defined(lines.next().value, "a line of the script");
+      const line = requireDefined(lines.next().value, "a line of the script");
       expect(line.output, name).toEqual(output);
       if (cluster === null) continue;
       const actual = cluster.runningServers

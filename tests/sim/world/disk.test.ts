@@ -35,19 +35,19 @@ function machine() {
 
 test("P6: a full disk refuses writes until there is free space, and is counted once", async () => {
   const { disk, faults, files, outcome } = machine();
-  disk.fill(3);
+  disk.limitFreeSpaceTo(3);
   const write = (): Promise<unknown> => outcome(files.writeFile("f", new Uint8Array(5)));
   expect([await write(), await write(), faults.countOf("diskFull")]).toEqual(["diskFull", "diskFull", 1]);
   disk.removeCapacityLimit();
   expect([await write(), faults.countOf("diskFull")]).toEqual([undefined, 1]);
-  disk.fill(0);
+  disk.limitFreeSpaceTo(0);
   expect([await outcome(files.openAppend("g")), faults.countOf("diskFull")]).toEqual(["diskFull", 2]);
 });
 
 test("P6: after refill a disk stays full although files were removed", async () => {
   const { disk, files, outcome } = machine();
   for (const name of ["f", "g"]) await outcome(files.writeFile(name, new Uint8Array(5)));
-  disk.fill(0);
+  disk.limitFreeSpaceTo(0);
   await outcome(files.removeFile("f"));
   disk.consumeFreedSpace();
   expect(await outcome(files.writeFile("h", new Uint8Array(1)))).toBe("diskFull");
@@ -56,39 +56,39 @@ test("P6: after refill a disk stays full although files were removed", async () 
 test("P6: files can be damaged on a full disk", async () => {
   const { disk, files, outcome } = machine();
   await outcome(files.writeFile("f", new Uint8Array(5)));
-  disk.fill(-1);
+  disk.limitFreeSpaceTo(-1);
   disk.withUnlimitedCapacity(() => {
-    void disk.directFileSystem.writeFile("f", new Uint8Array(4));
+    void disk.faultFreeFileSystem.writeFile("f", new Uint8Array(4));
     drainMicrotasks();
   });
-  expect((await disk.directFileSystem.readFile("f"))?.length).toBe(4);
+  expect((await disk.faultFreeFileSystem.readFile("f"))?.length).toBe(4);
   expect(await outcome(files.writeFile("g", new Uint8Array(5)))).toBe("diskFull");
 });
 
 test("P9: a replaced disk is empty", async () => {
   const { disk, files, outcome } = machine();
   await outcome(files.writeFile("f", new Uint8Array(5)));
-  expect(await disk.directFileSystem.readFile("f")).not.toBeNull();
+  expect(await disk.faultFreeFileSystem.readFile("f")).not.toBeNull();
   disk.replaceWithEmpty();
-  expect(await disk.directFileSystem.readFile("f")).toBeNull();
+  expect(await disk.faultFreeFileSystem.readFile("f")).toBeNull();
   expect(await outcome(files.readFile("f"))).toBe("io");
 });
 
 test("P1: a disk shows what a power loss would leave, and whether it would lose a file that a start needs", async () => {
   const { disk } = machine();
   const write = async (path: string): Promise<void> =>
-    disk.directFileSystem.writeFile(path, Buffer.from("new"));
+    disk.faultFreeFileSystem.writeFile(path, Buffer.from("new"));
   await write("log");
-  await disk.directFileSystem.syncFile("log");
+  await disk.faultFreeFileSystem.syncFile("log");
   expect(disk.isDirty).toBe(true);
   expect(await disk.filesAfterPowerLoss.listDirectory("/")).toEqual([]);
-  await disk.directFileSystem.syncDirectory("/");
+  await disk.faultFreeFileSystem.syncDirectory("/");
   for (const name of ["lock", "state.json.tmp", "snapshot-5.jsonl.part"]) await write(name);
   expect(disk.isDirty).toBe(false);
-  await (await disk.directFileSystem.openAppend("log")).append("er");
+  await (await disk.faultFreeFileSystem.openAppend("log")).append("er");
   expect(disk.isDirty).toBe(true);
   expect(await disk.filesAfterPowerLoss.readFile("log")).toEqual(new Uint8Array(Buffer.from("new")));
-  expect((await disk.directFileSystem.readFile("log"))?.length).toBe(5);
+  expect((await disk.faultFreeFileSystem.readFile("log"))?.length).toBe(5);
 });
 
 test("S1: each step of writing or receiving a snapshot is a crash point", () => {

@@ -60,7 +60,7 @@ test("a cut link holds messages back until it works again, even if it is cut onc
   };
   holding.cut(0, 1);
   expect(arrivals(5)).toBe(0);
-  expect(holding.hasLateMessages).toBe(true);
+  expect(holding.hasMessagesDelayedByPartition).toBe(true);
   holding.heal();
   // The link is cut again before they arrive.
   holding.cut(0, 1);
@@ -69,7 +69,7 @@ test("a cut link holds messages back until it works again, even if it is cut onc
   holding.heal();
   runAll();
   expect(faults.countOf("messageLate")).toBe(5);
-  expect(holding.hasLateMessages).toBe(false);
+  expect(holding.hasMessagesDelayedByPartition).toBe(false);
 });
 
 test("messages are lost and duplicated as often as the settings say, and counted", () => {

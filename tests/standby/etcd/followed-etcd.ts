@@ -1,6 +1,6 @@
 /** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
 import { join } from "node:path";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
 import { STATUS_RPC, USER_LIST_RPC, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
@@ -140,7 +140,7 @@ export function poll(what: string, probe: () => Promise<unknown>): Promise<unkno
 
 /** Connects to member 0. A user's password is its name. */
 export function linkTo(cluster: Deployment, name: string = "root"): ClusterLink {
-  const dialer = cluster.options.tls ? dialerWith(join(cluster.directory, name)) : PLAIN_DIALER;
+  const dialer = cluster.options.tls ? dialerWith(join(cluster.directory, name)) : ANONYMOUS_PLAINTEXT_DIALER;
   const logins = async () => [{ name, password: name }];
   return new ClusterLink(
     { name: "source", addresses: [], dialer, loadAccounts: logins },

@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
 import { ALL_KEYS_REQUEST } from "../../../src/standby/rpc/calls.ts";
 import { UNSAFE_FENCE_WARNING } from "../../../src/standby/takeover/plan.ts";
-import { MIN_REQUIRED_DOWNTIME_MS } from "../../../src/standby/takeover/stop-check.ts";
+import { MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS } from "../../../src/standby/takeover/stop-check.ts";
 import { raftkvAtTerminal } from "../../cli/terminal-session.ts";
 import type { Deployment } from "../../harness/deployment.ts";
 import type { EtcdVersion } from "../../harness/programs.ts";
@@ -205,7 +205,7 @@ longTest.each(versions("3.7"))(
     const stoppedMs = performance.now();
     await source.kill([0]);
     expect(await takeover.ended).toEqual(ending(0, "has taken over"));
-    expect(performance.now() - stoppedMs).toBeGreaterThan(MIN_REQUIRED_DOWNTIME_MS);
+    expect(performance.now() - stoppedMs).toBeGreaterThan(MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS);
   },
 );
 

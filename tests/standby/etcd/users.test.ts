@@ -27,7 +27,7 @@ longTest.each(versions("3.7"))(
     await put(pair.source, "secret");
     await pair.untilKey("secret");
     const request = { key: Buffer.from("secret"), serializable: true };
-    await expect(alice.callOnce(RPCS.range, request)).rejects.toThrow("user name is empty");
+    await expect(alice.callWithoutLoginRetry(RPCS.range, request)).rejects.toThrow("user name is empty");
     await poll("alice's rights", () => alice.call(RPCS.range, request));
 
     // From here on, the agent gets no snapshot.

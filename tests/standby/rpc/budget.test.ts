@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { raftCodecOf } from "../../../src/net/wire/definition.ts";
+import { codecOfNativeMessage } from "../../../src/net/wire/definition.ts";
 import type { Limit } from "../../../src/net/wire/wire.ts";
 import { SourceRateLimiter } from "../../../src/standby/rpc/budget.ts";
 import { ALL_KEYS_REQUEST } from "../../../src/standby/rpc/calls.ts";
@@ -20,14 +20,14 @@ function agentBudget(clock: VirtualClock = new VirtualClock()): SourceRateLimite
 /** Returns the seconds at which an agent may begin snapshots, if it is restarted after each. */
 function snapshotTimes(count: number, bytes: number, areUsed: boolean): number[] {
   const clock = new VirtualClock();
-  let saved = agentBudget().saveState();
+  let saved = agentBudget().captureStateForSaving();
   return Array.from({ length: count }, () => {
     const budget = agentBudget(clock);
     budget.restoreState(saved, 0);
-    clock.stall(Math.max(0, budget.snapshotWaitMs(bytes, "keys")));
+    clock.stall(Math.max(0, budget.waitBeforeNextSnapshotMs(bytes, "keys")));
     budget.chargeSnapshot(bytes);
-    if (areUsed) budget.recordSnapshotUsed();
-    saved = budget.saveState();
+    if (areUsed) budget.resetSnapshotBackoff();
+    saved = budget.captureStateForSaving();
     return clock.nowMs() / 1000;
   });
 }
@@ -46,16 +46,16 @@ test("downloads that break at once cost no more than those of a small source", (
     budget.chargeSnapshot(1e9);
     budget.refundUnsentBytes(1e9, 0);
   }
-  expect(budget.snapshotWaitMs(1e9, "keys")).toBe(25_000);
+  expect(budget.waitBeforeNextSnapshotMs(1e9, "keys")).toBe(25_000);
 });
 
 test("changes of users leave a snapshot for the keys", () => {
   const budget = agentBudget();
-  while (budget.snapshotWaitMs(0, "users") <= 0) {
+  while (budget.waitBeforeNextSnapshotMs(0, "users") <= 0) {
     budget.chargeSnapshot(0);
-    budget.recordSnapshotUsed();
+    budget.resetSnapshotBackoff();
   }
-  expect(budget.snapshotWaitMs(0, "keys")).toBe(0);
+  expect(budget.waitBeforeNextSnapshotMs(0, "keys")).toBe(0);
 });
 
 test.each([
@@ -63,44 +63,47 @@ test.each([
   ["log entries", true, 30, 1000],
 ])("%s wait after a burst, except those of a person", (_, isLogged, burst, eachMs) => {
   const budget = agentBudget();
-  const waits = Array.from({ length: burst + 2 }, () => budget.chargeCall(isLogged));
+  const waits = Array.from({ length: burst + 2 }, () => budget.chargeCallAndGetWaitMs(isLogged));
   expect(waits.filter((ms) => ms > 0)).toEqual([eachMs, 2 * eachMs]);
   budget.throttlesAllCalls = false;
-  expect(budget.chargeCall(isLogged)).toBeLessThanOrEqual(0);
-  expect(budget.saveState()).toMatchObject({ calls: burst + 3, logEntries: isLogged ? burst + 3 : 0 });
+  expect(budget.chargeCallAndGetWaitMs(isLogged)).toBeLessThanOrEqual(0);
+  expect(budget.captureStateForSaving()).toMatchObject({
+    calls: burst + 3,
+    logEntries: isLogged ? burst + 3 : 0,
+  });
 });
 
 test("a new agent inherits the totals once, and what is left of the debts", () => {
   const [former, next] = [agentBudget(), agentBudget()];
-  former.chargeCall(true);
-  next.chargeCall(false);
-  next.restoreState(former.saveState(), 400);
-  next.restoreState(next.saveState(), 0);
-  expect(next.saveState()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
+  former.chargeCallAndGetWaitMs(true);
+  next.chargeCallAndGetWaitMs(false);
+  next.restoreState(former.captureStateForSaving(), 400);
+  next.restoreState(next.captureStateForSaving(), 0);
+  expect(next.captureStateForSaving()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
 });
 
 test("sessions back off until one catches up", () => {
   const clock = new VirtualClock();
   const budget = agentBudget(clock);
   for (let count = 0; count < 20; count++) {
-    clock.stall(budget.reconnectWaitMs);
-    budget.recordConnection();
+    clock.stall(budget.waitBeforeReconnectMs);
+    budget.increaseReconnectBackoff();
   }
-  expect(budget.reconnectWaitMs).toBe(30_000);
+  expect(budget.waitBeforeReconnectMs).toBe(30_000);
   budget.resetReconnectBackoff();
-  expect(budget.reconnectWaitMs).toBe(0);
+  expect(budget.waitBeforeReconnectMs).toBe(0);
 });
 
 test("a comparison takes a tenth of the limits that its keys touch", () => {
   const budget = agentBudget();
-  const none: Limit = raftCodecOf("raft.Limit").decode(Buffer.alloc(0));
+  const none: Limit = codecOfNativeMessage("raft.Limit").decode(Buffer.alloc(0));
   budget.sourceRateLimits = [{ ...none, prefix: Buffer.from("b"), readBytesPerSecond: 1000 }];
   const rateOf = (key: string, end?: string): number =>
     budget.allowedReadRates({ key: Buffer.from(key), ...(end && { range_end: Buffer.from(end) }) }).bytes;
   expect([rateOf("b1"), rateOf("a", "b\0"), rateOf("a", "\0")]).toEqual([100, 100, 100]);
   expect([rateOf("a"), rateOf("a", "b"), rateOf("c", "\0")]).toEqual([1e6, 1e6, 1e6]);
   budget.chargeRead(ALL_KEYS_REQUEST, 200);
-  expect(budget.readWaitMs).toBe(2000);
+  expect(budget.waitBeforeNextReadMs).toBe(2000);
   budget.chargeRead(ALL_KEYS_REQUEST, 1e6);
-  expect(budget.readWaitMs).toBe(2000 + HOUR_MS);
+  expect(budget.waitBeforeNextReadMs).toBe(2000 + HOUR_MS);
 });

@@ -11,7 +11,11 @@ async function guarded() {
   const position = async () => ({ ...source, bytes: source.revision * 1e6 });
   clock.defer(() => void guard.run(position, (ms) => pause(clock, ms)));
   await clock.advance(0);
-  return { clock, source, deliver: (revision: number) => guard.recordDelivery({ revision, items: [] }) };
+  return {
+    clock,
+    source,
+    deliver: (revision: number) => guard.recordRevisionAndGetStopReason({ revision, items: [] }),
+  };
 }
 
 test("Y6: a watch has a second for a burst, and is given up also if the source has become quiet", async () => {

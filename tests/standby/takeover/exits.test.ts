@@ -46,11 +46,13 @@ test("a takeover without the source succeeds although the agent renews its claim
     const refusal = await refusalOf(pair, async (parts) => {
       const standby = new StandbyClient(parts);
       const plan = await planTakeoverOfLostSource(parts, standby);
-      const read = standby.readState.bind(standby);
-      standby.readState = async () => {
-        standby.readState = read;
+      const read = standby.fetchStandbyState.bind(standby);
+      standby.fetchStandbyState = async () => {
+        standby.fetchStandbyState = read;
         const reply = await read();
-        await (await StandbyWriter.acquire(parts, standby, reply.state)).release();
+        await (
+          await StandbyWriter.acquireWriteAccess(parts, standby, reply.state)
+        ).saveNotesAndReleaseWriteAccess();
         return reply;
       };
       await plan.run(() => {});

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { PortState } from "../../../src/net/dialing/port-probe.ts";
 import type { FollowDependencies } from "../../../src/standby/dependencies.ts";
 import {
-  MIN_REQUIRED_DOWNTIME_MS,
+  MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS,
   SourceShutdownCheck,
   type NotStoppedReason,
 } from "../../../src/standby/takeover/stop-check.ts";
@@ -28,7 +28,7 @@ test.each<[PortState, PortState, string[], NotStoppedReason[]]>([
       vouched,
     );
     const first = await check.notStoppedReasons([MEMBER]);
-    nowMs += MIN_REQUIRED_DOWNTIME_MS;
+    nowMs += MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS;
     expect([...first, ...(await check.notStoppedReasons([MEMBER]))]).toEqual(expected);
   },
 );

@@ -1,4 +1,4 @@
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import type { Random } from "../../../src/base/random.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import type { ChaosTarget } from "./target.ts";
@@ -142,7 +142,7 @@ export class ChaosFaults {
     fault: Extract<Fault, { kind: "narrow" | "blockedPort" | "oneWay" }>,
     forMs: number,
   ): Promise<void> {
-    const packets = defined(this.#packets, "only a run with PacketFaults plans them");
+    const packets = requireDefined(this.#packets, "only a run with PacketFaults plans them");
     const id = await this.#victim(fault.victim);
     if (id === null) return;
     const { network, ids } = this.#cluster;

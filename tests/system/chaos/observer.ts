@@ -1,5 +1,5 @@
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
-import { decodeText, encodeText } from "../../../src/base/text.ts";
+import { decodeWtf8, encodeWtf8 } from "../../../src/base/text.ts";
 import type { Value } from "../../../src/sim/linearizability/history.ts";
 import { readEnd, type GetEnd } from "../../harness/kv-client.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -70,9 +70,9 @@ export class ChaosObserver {
   async #localValues(id: MemberId, keys: readonly string[]): Promise<ReadonlyMap<string, Value>> {
     const values = new Map<string, Value>();
     await forEach(keys, async (key) => {
-      const request = { arg: encodeText(key), consistency: "LOCAL" } as const;
+      const request = { arg: encodeWtf8(key), consistency: "LOCAL" } as const;
       const reply = await this.#cluster.deployment.server(id).call("Get", request, 10_000);
-      values.set(key, reply.found ? decodeText(reply.value) : null);
+      values.set(key, reply.found ? decodeWtf8(reply.value) : null);
     });
     return values;
   }
@@ -82,8 +82,8 @@ export class ChaosObserver {
     this.#writes += 1;
     const key = `healed-${this.#writes}`;
     const request = {
-      key: encodeText(key),
-      value: encodeText(key),
+      key: encodeWtf8(key),
+      value: encodeWtf8(key),
       clientId: CLIENT_ID,
       requestId: this.#writes,
     };
@@ -108,7 +108,7 @@ export class ChaosObserver {
   }
 
   async #readOn(id: MemberId, key: string): Promise<Value> {
-    const request = { arg: encodeText(key), consistency: "LINEARIZABLE" } as const;
+    const request = { arg: encodeWtf8(key), consistency: "LINEARIZABLE" } as const;
     const send = async (): Promise<GetEnd> => {
       const reply = await this.#cluster.deployment
         .server(id)

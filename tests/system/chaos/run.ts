@@ -8,7 +8,7 @@
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
 import { Random } from "../../../src/base/random.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { frontendClient, serversClient } from "../../harness/kv-client.ts";
 import { ChaosClient, ChaosKeys } from "./client.ts";
 import { ChaosTarget } from "./target.ts";
@@ -116,7 +116,7 @@ class ChaosRun {
     this.#clients = this.#startClients();
     if (this.#options.callsEtcdApi === true) {
       const randomOf = (client: number): Random => new Random(seed, STREAM.etcdClients + client);
-      const ids = await askStatus(PLAIN_DIALER, this.#cluster.deployment.address(0), 10_000);
+      const ids = await askStatus(ANONYMOUS_PLAINTEXT_DIALER, this.#cluster.deployment.address(0), 10_000);
       if (ids instanceof Error) throw ids;
       this.#etcdLoad = new EtcdLoad(this.#cluster, ids, randomOf, (line) => this.#log(line));
     }

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { rm } from "node:fs/promises";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { earlierRelease } from "../../harness/programs.ts";
@@ -69,7 +69,7 @@ longTest("the agent of a backup finds the other members at the kind of port that
   await using cluster = await Deployment.create({ style: "etcd" });
   await cluster.bootstrap(FOUNDERS, AUTO_JOIN);
   for (const kind of ["peerUrl", "clientUrl"] as const) {
-    const client = new RpcClient("Backup", new URL(cluster[kind](0)).host, PLAIN_DIALER);
+    const client = new RpcClient("Backup", new URL(cluster[kind](0)).host, ANONYMOUS_PLAINTEXT_DIALER);
     await waitFor(`m0 names each ${kind}`, async () => {
       const { clientUrls } = await client.call("ReadLog", {}, 10_000);
       expect(clientUrls).toEqual([cluster[kind](1), cluster[kind](2)]);

@@ -3,7 +3,7 @@ import { expect } from "bun:test";
 import { join } from "node:path";
 import { formatLine } from "../../../src/backup/json-lines.ts";
 import type { KeyValueRecord } from "../../../src/backup/records.ts";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { PATIENT } from "../../harness/settings.ts";
@@ -45,7 +45,7 @@ beforeLongTests(async () => {
 afterLongTests(() => cluster.close());
 
 function bytes(text: string): string {
-  return encodeText(text).toString("latin1");
+  return encodeWtf8(text).toString("latin1");
 }
 
 async function exportedLines(): Promise<readonly string[]> {

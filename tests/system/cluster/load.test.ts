@@ -1,6 +1,6 @@
 /** A real cluster under heavy load. */
 import { expect } from "bun:test";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { PATIENT } from "../../harness/settings.ts";
@@ -21,10 +21,10 @@ afterLongTests(() => cluster.close());
 longTest("I3, I4: 10,000 puts at once on one connection all get a reply, and no server ends", async () => {
   const pids = [0, 1, 2].map((id) => cluster.pids(id));
   const { id } = await cluster.leader(3);
-  const value = encodeText("x".repeat(100));
+  const value = encodeWtf8("x".repeat(100));
   const replies = await Promise.all(
     Array.from({ length: 10_000 }, (_, i) =>
-      cluster.server(id).call("Put", { key: encodeText(`flood-${i}`), value }, 120_000),
+      cluster.server(id).call("Put", { key: encodeWtf8(`flood-${i}`), value }, 120_000),
     ),
   );
   // On a busy machine there may be an election meanwhile.

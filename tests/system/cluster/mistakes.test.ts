@@ -2,7 +2,7 @@
 import { chownSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { describe, expect } from "bun:test";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { zeroBlock } from "../../harness/blocks.ts";
 import { CAN_INJECT, failCalls } from "../../harness/failing-disk.ts";
@@ -318,7 +318,7 @@ longTest("a member that waits for its rebuild gives its files to no caller witho
   for (const kind of ["log", "checkpoint"] as const) zeroBlock(newest(cluster, 0, kind), "first");
   cluster.launch(0);
   await cluster.untilStarted([0]);
-  const client = new RpcClient("KeyValueStore", cluster.address(0), PLAIN_DIALER);
+  const client = new RpcClient("KeyValueStore", cluster.address(0), ANONYMOUS_PLAINTEXT_DIALER);
   const outcome = await waitFor("m0 answers", () =>
     client.call("ReadFile", { clusterId, name: "state", offset: 0 }, 10_000).then(
       () => "served",

@@ -1,6 +1,6 @@
 /** Snapshots of real servers: taken, sent to a follower, and read after a restart. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { FREQUENT_SNAPSHOTS, PATIENT } from "../../harness/settings.ts";
 import { SteadyLoad } from "../../harness/steady-load.ts";
@@ -28,7 +28,7 @@ afterAll(() => cluster.close());
 
 /** Sends a request that counts as the same one whenever it is sent again. */
 async function putOnce(value: string): Promise<void> {
-  const request = { key: encodeText("once"), value: encodeText(value), clientId: 7, requestId: 8 };
+  const request = { key: encodeWtf8("once"), value: encodeWtf8(value), clientId: 7, requestId: 8 };
   expect((await cluster.frontend.call("Put", request, 30_000)).error).toBe("");
 }
 

@@ -4,12 +4,12 @@ import { once } from "node:events";
 import { readdirSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import { FrontendClient } from "../../../src/cli-client/frontend-client.ts";
 import type { ChangesQuery, HistoryChange } from "../../../src/engine/kv/history/history-types.ts";
 import { HistoryClient } from "../../../src/cli-client/history.ts";
 import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { loadSavedUsers, saveUsers } from "../../../src/engine/storage/users-file.ts";
@@ -88,7 +88,7 @@ function logIn() {
 
 /** Returns the outcome of a write without a user at a server: its error, or "written". */
 async function intrude(id: number): Promise<string> {
-  const write = { key: encodeText("k"), value: encodeText("v") };
+  const write = { key: encodeWtf8("k"), value: encodeWtf8("v") };
   return cluster
     .server(id)
     .call("Put", write, 1000)
@@ -114,7 +114,7 @@ longTest(
   "H1, H4: writes record their caller on every path, and users see only their keys, without addresses",
   async () => {
     const asRoot = { metadata: { token: (await logIn()).token } };
-    const perm = { permType: "READWRITE", key: encodeText("h/a"), range_end: encodeText("h/b") };
+    const perm = { permType: "READWRITE", key: encodeWtf8("h/a"), range_end: encodeWtf8("h/b") };
     await client.call("Auth/UserAdd", { name: "ann", password: PASSWORD }, asRoot);
     await client.call("Auth/RoleAdd", { name: "a" }, asRoot);
     await client.call("Auth/RoleGrantPermission", { name: "a", perm }, asRoot);
@@ -125,24 +125,24 @@ longTest(
     for (const address of [cluster.frontendAddress, follower]) {
       const api = new EtcdApi(address);
       const metadata = { token, "raftkv-from": "192.0.2.1" };
-      await api.call("KV/Put", { key: encodeText("h/a") }, { metadata });
+      await api.call("KV/Put", { key: encodeWtf8("h/a") }, { metadata });
       await api
-        .call("Lock/Lock", { name: encodeText(`h/a/${address}`) }, { metadata })
+        .call("Lock/Lock", { name: encodeWtf8(`h/a/${address}`) }, { metadata })
         .finally(() => api.close());
       using native = new FrontendClient(
         address,
         60_000,
-        PLAIN_DIALER.withCredentials(() => [["token", token]]),
+        ANONYMOUS_PLAINTEXT_DIALER.withCredentials(() => [["token", token]]),
       );
-      await native.call("Put", { key: encodeText("h/a"), value: encodeText("v") });
+      await native.call("Put", { key: encodeWtf8("h/a"), value: encodeWtf8("v") });
       await postFromOther(address, "kv/put", token, { key: btoa("h/a") });
     }
-    await client.call("KV/Put", { key: encodeText("h/secret") }, asRoot);
+    await client.call("KV/Put", { key: encodeWtf8("h/secret") }, asRoot);
     const seenBy = async (who: string, address: string, prefix: string): Promise<readonly string[]> => {
       using history = new HistoryClient(
         address,
         60_000,
-        PLAIN_DIALER.withCredentials(() => [["token", who]]),
+        ANONYMOUS_PLAINTEXT_DIALER.withCredentials(() => [["token", who]]),
       );
       const changes = await Array.fromAsync(allChanges(history, { range: prefixKeyRange(prefix), limit: 3 }));
       for (const { stamp } of changes) expect(stamp?.timeMs).toBeWithin(startMs, Date.now() + 1);
@@ -199,7 +199,7 @@ longTest("only root may start servers and clusters, also when no process runs", 
   // The command finds the secret of the cluster in its working directory.
   for (const id of ["0", "1", "2"]) await succeeds("start-server", id);
   const { token } = await logIn();
-  const range = await client.call("KV/Range", { key: encodeText(KEY) }, { metadata: { token } });
+  const range = await client.call("KV/Range", { key: encodeWtf8(KEY) }, { metadata: { token } });
   expect(range.kvs[0]?.value.toString()).toBe(VALUE);
 });
 
@@ -230,7 +230,7 @@ longTest("a new server with its own directory accepts no forged log, and serves 
   await expect(cluster.server(4).call("AppendEntries", {}, 60_000)).rejects.toThrow("only for servers");
   expect((await cluster.server(0).call("CheckPeer", {}, 60_000)).users).toBe("");
   const early = new EtcdApi(cluster.server(4).address);
-  const read = early.call("KV/Range", { key: encodeText(KEY), serializable: true }, { timeoutMs: 1000 });
+  const read = early.call("KV/Range", { key: encodeWtf8(KEY), serializable: true }, { timeoutMs: 1000 });
   expect(await failure(read)).toMatch(/timed out|deadline/i);
   early.close();
   await cluster.kill([4]);
@@ -253,7 +253,7 @@ longTest("StartRaft takes users and roles over, and the new cluster is never ope
   expect(await anonymousRefusals()).toEqual(REFUSED);
   await succeeds("new-cluster", "3", "--erase");
   const { token } = await logIn();
-  const range = await client.call("KV/Range", { key: encodeText(KEY) }, { metadata: { token } });
+  const range = await client.call("KV/Range", { key: encodeWtf8(KEY) }, { metadata: { token } });
   expect(range.kvs).toEqual([]);
   end.abort();
   await Promise.all(intruders);
@@ -265,7 +265,7 @@ longTest(
   async () => {
     const { token } = await logIn();
     const metadata = { token };
-    const put = { key: encodeText(KEY), value: encodeText(VALUE) };
+    const put = { key: encodeWtf8(KEY), value: encodeWtf8(VALUE) };
     await client.call("KV/Put", put, { metadata });
     const refusal = await failure(client.call("KV/Put", put, { metadata: { token: `${token}x` } }));
     expect(refusal).toBe("16 etcdserver: invalid auth token");

@@ -1,7 +1,7 @@
 /** Reads the examples of the manual. */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 
 export const ROOT: string = join(import.meta.dir, "../../..");
 
@@ -19,7 +19,7 @@ export function readPage(path: string): string {
 /** Returns the text from a heading to the next heading of any level. Throws if the page lacks the heading. */
 export function sectionOf(page: string, heading: string): string {
   const section = page.split(/^#+ /m).find((each) => each.startsWith(`${heading}\n`));
-  return defined(section, `the page has the heading "${heading}"`);
+  return requireDefined(section, `the page has the heading "${heading}"`);
 }
 
 /** Returns the code blocks that have this language; "" for those without one. */

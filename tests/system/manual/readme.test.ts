@@ -3,7 +3,7 @@ import { expect } from "bun:test";
 import { existsSync } from "node:fs";
 import { symlink } from "node:fs/promises";
 import { join } from "node:path";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { whyUnavailable } from "../../harness/network-namespaces.ts";
 import { EXECUTABLE, realEtcdctl } from "../../harness/programs.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -22,7 +22,9 @@ async function enter(terminal: Terminal, command: string): Promise<string> {
   if (command === "make test") return terminal.run("make -C checkout --dry-run test");
   if (command === "make run") {
     const recipe = await terminal.run("make -C checkout --dry-run run");
-    return terminal.enter(defined(/(?<=^exec \.\/dist\/).*/m.exec(recipe)?.[0], "make run starts raftkv"));
+    return terminal.enter(
+      requireDefined(/(?<=^exec \.\/dist\/).*/m.exec(recipe)?.[0], "make run starts raftkv"),
+    );
   }
   const [, tarball] = /^npm install --prefix ~\/app (\S+)$/.exec(command) ?? [];
   if (tarball === undefined) return terminal.enter(command.replace("make ", "make -C checkout "));
@@ -49,7 +51,7 @@ longTest("the commands and programs of the README do what it says", async () => 
     if (output !== "") expect(printed).toBe(output);
   }
   expect([0, 1, 2].flatMap((n) => deployment.pids(n))).toHaveLength(2);
-  const etcdctl = defined(/(?<=`)etcdctl [^`]+/.exec(README)?.[0], "the page calls etcdctl");
+  const etcdctl = requireDefined(/(?<=`)etcdctl [^`]+/.exec(README)?.[0], "the page calls etcdctl");
   expect(await terminal.run(etcdctl)).toBe("greeting\nhello");
 
   // The data outlasts Ctrl-C.

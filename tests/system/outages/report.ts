@@ -1,5 +1,5 @@
 /** Prints outcomes, with the tables in Markdown. */
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import type { Outcome } from "./run/worker.ts";
 import { KIND_NAMES, type PlannedEvent, type Schedule } from "./schedule.ts";
 import { median, seconds, sum } from "./verdict.ts";
@@ -31,7 +31,7 @@ const COLUMNS: Readonly<Record<string, Figure>> = {
 };
 
 export function outcomeOn(program: string, { outcomes }: Row): Outcome {
-  return defined(outcomes.get(program), `${program} has run the event`);
+  return requireDefined(outcomes.get(program), `${program} has run the event`);
 }
 
 export function describeOutcome({

@@ -1,5 +1,5 @@
 /** Turns a seed into a schedule. Consecutive seeds are dealt from shuffled decks of all kinds, so that each kind is equally frequent. */
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { CONNECTION_EVENTS } from "./events/connections.ts";
 import type { Kind, Kinds } from "./events/kind.ts";
@@ -34,7 +34,7 @@ export interface Schedule {
 }
 
 export function kindNamed(name: string): Kind {
-  return defined(KINDS[name], `${name} is a kind of event`);
+  return requireDefined(KINDS[name], `${name} is a kind of event`);
 }
 
 /** Seeds begin at 1. Leaving kinds out changes nothing else. */
@@ -55,7 +55,7 @@ export function describeEvent({ kind, roles }: PlannedEvent): string {
 
 function eventAt(position: number): PlannedEvent {
   const deck = Math.floor(position / KIND_NAMES.length);
-  const kind = defined(
+  const kind = requireDefined(
     new Random(deck, 1).shuffle(KIND_NAMES)[position % KIND_NAMES.length],
     "a deck has every kind",
   );

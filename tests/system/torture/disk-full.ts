@@ -3,7 +3,7 @@
  * write may be lost, no server may end, and reads must work. Writes must work again as soon as there is free space.
  */
 import { join } from "node:path";
-import { encodeText } from "../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../src/base/text.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { PATIENT } from "../../harness/settings.ts";
 import { SmallDisk } from "../../harness/small-disk.ts";
@@ -125,7 +125,7 @@ async function checkFrontendRead(deployment: Deployment, ledger: Ledger): Promis
   const key = ledger.keyAt(1);
   if (key === null) return;
   const atLeast = ledger.committed(key);
-  const reply = await deployment.frontend.call("Get", { key: encodeText(key) }, TIMEOUT_MS);
+  const reply = await deployment.frontend.call("Get", { key: encodeWtf8(key) }, TIMEOUT_MS);
   if (reply.error === "") {
     const value = reply.found ? reply.value.toString() : null;
     ledger.checkRead(key, value, atLeast, "the frontend during a full disk");

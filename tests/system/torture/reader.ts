@@ -1,4 +1,4 @@
-import { decodeText, encodeText } from "../../../src/base/text.ts";
+import { decodeWtf8, encodeWtf8 } from "../../../src/base/text.ts";
 import type { Deployment } from "../../harness/deployment.ts";
 import type { Ledger } from "./ledger.ts";
 
@@ -61,10 +61,10 @@ export class Reader {
   async #readLinearizable(key: string): Promise<boolean> {
     const atLeast = this.#ledger.committed(key);
     try {
-      const request = { arg: encodeText(key), consistency: "LINEARIZABLE" } as const;
+      const request = { arg: encodeWtf8(key), consistency: "LINEARIZABLE" } as const;
       const reply = await this.#deployment.server(this.#id).call("Get", request, TIMEOUT_MS);
       if (reply.code !== "OK") return true;
-      const value = reply.found ? decodeText(reply.value) : null;
+      const value = reply.found ? decodeWtf8(reply.value) : null;
       this.#ledger.checkRead(key, value, atLeast, `linearizable read on server ${this.#id}`);
       return true;
     } catch {

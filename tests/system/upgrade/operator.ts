@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import { firstIndexOfLogFile, isLogFile } from "../../../src/engine/storage/server-files.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 import type { Deployment } from "../../harness/deployment.ts";
@@ -49,7 +49,7 @@ export class UpgradeOperator {
 
   /** Returns the id in etcd's API that the member had at its first start. */
   memberId(n: number): string {
-    return defined(this.#memberIds.get(n), `m${n} has started`);
+    return requireDefined(this.#memberIds.get(n), `m${n} has started`);
   }
 
   async stop(n: number, signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
@@ -72,7 +72,7 @@ export class UpgradeOperator {
   }
 
   api(n: number): EtcdApi {
-    return defined(this.#apis.get(n), `m${n} has started`);
+    return requireDefined(this.#apis.get(n), `m${n} has started`);
   }
 
   call(n: number, method: string, request: object = {}, token: string = this.token): Promise<Response> {

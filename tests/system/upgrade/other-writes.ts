@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { bytes } from "../../conformance/any-etcd/etcd-api.ts";
 import type { UpgradeOperator } from "./operator.ts";
@@ -17,7 +17,7 @@ export async function writeOtherKinds(cluster: UpgradeOperator, n: number): Prom
   const native = new RpcClient(
     "FrontEnd",
     address,
-    PLAIN_DIALER.withCredentials(() => [["token", cluster.token]]),
+    ANONYMOUS_PLAINTEXT_DIALER.withCredentials(() => [["token", cluster.token]]),
   );
   try {
     const put = { key: Buffer.from("other/a"), value: Buffer.from("ü"), clientId: 1, requestId: 1 };

@@ -2,11 +2,11 @@
 import assert from "node:assert/strict";
 import { resolve } from "node:path";
 import { $ } from "bun";
-import { defined } from "../../../src/base/assert.ts";
+import { requireDefined } from "../../../src/base/assert.ts";
 import {
   FIRST_CLUSTER_VERSION,
-  reportedVersion,
-  MAX_SUPPORTED_VERSION,
+  clusterVersionOrDefault,
+  MAX_SUPPORTED_CLUSTER_VERSION,
 } from "../../../src/engine/kv/cluster-version.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { Deployment } from "../../harness/deployment.ts";
@@ -17,9 +17,9 @@ import { KeyHistory } from "./history.ts";
 import { writeOtherKinds } from "./other-writes.ts";
 import { Workload } from "./workload.ts";
 
-const OLD: Program = { path: resolve(defined(Bun.argv[2], "the old executable is named")), flags: [] };
+const OLD: Program = { path: resolve(requireDefined(Bun.argv[2], "the old executable is named")), flags: [] };
 /** 08cada9 reports none. */
-const OLD_VERSION = reportedVersion((await $`${OLD.path} version --json`.json()).clusterVersion);
+const OLD_VERSION = clusterVersionOrDefault((await $`${OLD.path} version --json`.json()).clusterVersion);
 const IS_FIRST = OLD_VERSION === FIRST_CLUSTER_VERSION;
 const NEW: Program = { path: EXECUTABLE, flags: ["--corrupt-check-time=1s"] };
 
@@ -32,8 +32,8 @@ const straight: Plan = async (cluster, step) => {
   await step("m1 is upgraded", () => restart(cluster, 1, NEW));
   await step("m1 serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   await step("m2 is upgraded", () => restart(cluster, 2, NEW));
-  await step("m0 is upgraded", () => restart(cluster, 0, NEW), MAX_SUPPORTED_VERSION);
-  if (OLD_VERSION === MAX_SUPPORTED_VERSION) return;
+  await step("m0 is upgraded", () => restart(cluster, 0, NEW), MAX_SUPPORTED_CLUSTER_VERSION);
+  if (OLD_VERSION === MAX_SUPPORTED_CLUSTER_VERSION) return;
   await step(
     "the old program refuses the files of m1",
     async () => {
@@ -45,7 +45,7 @@ const straight: Plan = async (cluster, step) => {
       );
       await cluster.start(1, NEW);
     },
-    MAX_SUPPORTED_VERSION,
+    MAX_SUPPORTED_CLUSTER_VERSION,
   );
   await step(
     "the old program cannot join, and the new one can",
@@ -59,7 +59,7 @@ const straight: Plan = async (cluster, step) => {
       await cluster.stop(3);
       await cluster.insist(0, "Cluster/MemberRemove", { ID: member.ID });
     },
-    MAX_SUPPORTED_VERSION,
+    MAX_SUPPORTED_CLUSTER_VERSION,
   );
 };
 
@@ -111,7 +111,7 @@ const withRollback: Plan = async (cluster, step, load) => {
   await step("m2 is upgraded: each member has run the new program once", () => restart(cluster, 2, NEW));
   for (const n of [0, 2]) await step(`m${n} goes back`, () => restart(cluster, n, OLD));
   for (const n of [0, 1]) await step(`m${n} is upgraded`, () => restart(cluster, n, NEW));
-  await step("m2 is upgraded", () => restart(cluster, 2, NEW), MAX_SUPPORTED_VERSION);
+  await step("m2 is upgraded", () => restart(cluster, 2, NEW), MAX_SUPPORTED_CLUSTER_VERSION);
   await step(
     "each member writes a checkpoint, and starts from it",
     async () => {
@@ -124,9 +124,9 @@ const withRollback: Plan = async (cluster, step, load) => {
         await history.check(n);
       }
     },
-    MAX_SUPPORTED_VERSION,
+    MAX_SUPPORTED_CLUSTER_VERSION,
   );
-  if (OLD_VERSION !== MAX_SUPPORTED_VERSION) return;
+  if (OLD_VERSION !== MAX_SUPPORTED_CLUSTER_VERSION) return;
   // The cluster version has not risen, so the old program must read all that the new one has written.
   await step("the upgraded cluster serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   for (const n of MEMBERS) {
@@ -162,7 +162,7 @@ async function checkMembers(cluster: UpgradeOperator, version: number): Promise<
   for (const n of MEMBERS) {
     await waitFor(
       `m${n} has cluster version ${version}`,
-      async () => reportedVersion((await cluster.status(n)).clusterVersion) === version,
+      async () => clusterVersionOrDefault((await cluster.status(n)).clusterVersion) === version,
     );
     const { hash, header } = await cluster.insist(n, "Maintenance/HashKV", { revision });
     assert.equal(header.member_id, cluster.memberId(n), `m${n} has not kept its member id`);

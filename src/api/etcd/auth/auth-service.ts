@@ -15,7 +15,7 @@ import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { requireHashedPasswordSupport } from "../../legacy/first-version-limits.ts";
 import { rememberAuthRequest } from "../../legacy/old-requests.ts";
 import type { EtcdContext } from "../context.ts";
-import type { Passwords } from "../../../auth/passwords.ts";
+import type { PasswordService } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
@@ -23,10 +23,10 @@ import type { MethodDeclaration } from "../../../net/declaration.ts";
 
 export interface AuthContext extends EtcdContext {
   readonly authenticator: Authenticator;
-  readonly passwords: Passwords;
+  readonly passwords: PasswordService;
   readonly tokens: Tokens;
   /** Resolves when this member has saved its current users and roles to disk. */
-  readonly waitUntilUsersSaved: () => Promise<void>;
+  readonly waitUntilUsersSavedToDisk: () => Promise<void>;
   /** Rejects with GrpcError if enabling authentication would leave the members unable to authenticate to each other. */
   readonly checkPeersCanAuthenticate: () => Promise<void>;
 }
@@ -66,7 +66,7 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
     const response = await access.write(call, content);
     // Wait until the users file is saved. While no server runs, the frontend reads that file to authorize StartRaft
     // calls. If a power failure left the file outdated, the frontend could accept such calls without a login.
-    await access.waitForSave(context.waitUntilUsersSaved());
+    await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
     return response;
   });
 }
@@ -83,11 +83,11 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
       if (name === "") throw etcdError("user name is empty");
       const passwordHash = options?.no_password
         ? null
-        : await resolvePasswordHash(password, hashedPassword, context);
+        : await hashPasswordOrUseGivenHash(password, hashedPassword, context);
       return { kind: "addUser", user: name, passwordHash };
     }),
     serveAuthChange(context, Auth.UserChangePassword, async ({ name, password, hashedPassword }) => {
-      const passwordHash = await resolvePasswordHash(password, hashedPassword, context);
+      const passwordHash = await hashPasswordOrUseGivenHash(password, hashedPassword, context);
       return { kind: "setPassword", user: name, passwordHash };
     }),
     serveAuthChange(context, Auth.UserDelete, ({ name }) => ({ kind: "deleteUser", user: name })),
@@ -116,7 +116,7 @@ function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
 }
 
 export function authService(context: AuthContext): readonly ServedMethod[] {
-  const { headers, machine, access } = context;
+  const { headerEncoder, machine, access } = context;
 
   /**
    * Creates a read-only Auth method. `fieldsOf` returns the response's fields, or throws GrpcError. `isOwn` returns
@@ -131,7 +131,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     serveUnary(context, rpc, async (request, call) => {
       checkUserOrRoleName(request);
       await access.prepareLinearizableRead(call, (user) => (isOwn(user, request) ? [] : ["root"]));
-      return headers.encodeResponse(machine.revision, type, fieldsOf(request, tokenOf(call)));
+      return headerEncoder.encodeResponse(machine.revision, type, fieldsOf(request, tokenOf(call)));
     });
 
   const authenticate: Handler<EtcdMessages["AuthenticateRequest"]> = async (
@@ -149,17 +149,17 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     const isCorrect = await context.passwords
       .verifyPassword(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
       .catch((error: GrpcError) =>
-        Promise.reject(call.isOver ? error : context.rights.reportRefusal(call, error)),
+        Promise.reject(call.isOver ? error : context.authorizer.reportRefusal(call, error)),
       );
     if (!isCorrect) {
-      context.audit.recordFailedLogin(context.rights.authorOf(call, auth.users.has(user) ? user : ""));
-      throw context.rights.reportRefusal(
+      context.audit.recordFailedLogin(context.authorizer.authorOf(call, auth.users.has(user) ? user : ""));
+      throw context.authorizer.reportRefusal(
         call,
         etcdError("authentication failed, invalid user ID or password"),
       );
     }
     const token = context.tokens.issue(user, passwordRevision);
-    return headers.encodeResponse(machine.revision, "AuthenticateResponse", { token });
+    return headerEncoder.encodeResponse(machine.revision, "AuthenticateResponse", { token });
   };
 
   return [
@@ -203,7 +203,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
  * Hashes `password`. If `password` is empty, returns the hash that the client supplied in `hashed`. If both are empty,
  * returns null, which disables password login.
  */
-async function resolvePasswordHash(
+async function hashPasswordOrUseGivenHash(
   password: ByteString,
   hashed: ByteString,
   context: AuthContext,

@@ -22,21 +22,21 @@ const ALARM_ACTION_DEACTIVATE = 2;
 const ALARM_TYPE_NAMES = ["NONE", "NOSPACE", "CORRUPT"];
 const ALARM_TYPE_NONE = 0;
 
-type MemberIdMapping = Pick<Members, "memberIdOf" | "serverIdOf">;
+type MemberIdMapping = Pick<Members, "toEtcdMemberId" | "fromEtcdMemberId">;
 
 export interface AlarmContext extends EtcdContext {
   readonly members: MemberIdMapping;
   readonly node: Pick<Node, "status" | "health">;
 }
 
-export function alarmMethod(context: AlarmContext): ServedMethod {
-  const { headers, node, machine, access, rights, members } = context;
+export function createAlarmMethod(context: AlarmContext): ServedMethod {
+  const { headerEncoder, node, machine, access, authorizer, members } = context;
   const encoded = (alarms: readonly Alarm[]): Buffer =>
     encodeFields("AlarmResponse", {
       alarms: alarms.map((alarm) => ({ memberID: etcdMemberIdOf(members, alarm), alarm: alarm.type })),
     });
   const respond = (alarms: readonly Alarm[]): Buffer =>
-    Buffer.concat([headers.encodeHeaderField(machine.revision), encoded(alarms)]);
+    Buffer.concat([headerEncoder.encodeHeaderField(machine.revision), encoded(alarms)]);
 
   const list = (request: Buffer): Buffer => {
     const wanted = alarmFromRequest(decodeWithinLimits(request, messageDecoder("AlarmRequest"))).type;
@@ -62,7 +62,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
       await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive } });
       return respond([alarm]);
     }
-    rights.check(call, NO_PERMISSIONS_REQUIRED);
+    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
     // Fail if this member is stalled. In etcd, the Alarm call goes through the Raft log, so it times out on a stalled
     // member. "etcdctl endpoint health" relies on that to detect a stall.
     if (node.health.stallCause !== null) throw etcdError("request timed out");
@@ -71,7 +71,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     const { diskFull } = node.status();
     if (diskFull) await access.waitForRestartCatchUp(call);
     const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_PERMISSIONS_REQUIRED);
-    return Buffer.concat([headers.encodeHeaderField(machine.revision), fields]);
+    return Buffer.concat([headerEncoder.encodeHeaderField(machine.revision), fields]);
   };
   return serveUnary(context, RPC.Maintenance.Alarm, serve);
 }
@@ -84,13 +84,13 @@ export function alarmText(members: MemberIdMapping, alarm: Alarm): string {
 
 /** Converts an alarm's etcd member id to the form stored in the log. An unknown id, which etcd allows, is left unchanged. */
 function toStoredAlarm(members: MemberIdMapping, alarm: Alarm): Alarm {
-  const id = members.serverIdOf(BigInt(alarm.member));
+  const id = members.fromEtcdMemberId(BigInt(alarm.member));
   return id === null ? alarm : { ...alarm, member: alarmMemberId(id) };
 }
 
 function etcdMemberIdOf(members: MemberIdMapping, { member }: Alarm): bigint {
-  const id = members.serverIdOf(BigInt(member));
-  return id === null ? BigInt(member) : members.memberIdOf(id);
+  const id = members.fromEtcdMemberId(BigInt(member));
+  return id === null ? BigInt(member) : members.toEtcdMemberId(id);
 }
 
 function alarmFromRequest({ memberID, alarm }: EtcdMessages["AlarmRequest"]): Alarm {

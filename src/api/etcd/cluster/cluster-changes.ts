@@ -3,7 +3,7 @@ import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberAttributes } from "../../../engine/kv/cluster-info.ts";
 import { pause } from "../../../base/clock.ts";
-import type { ChangeRefusal, ConfigurationChange } from "../../../engine/raft/configuration.ts";
+import type { MembershipChangeRefusal, ConfigurationChange } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { commitMembershipChange } from "../../configuration-change.ts";
@@ -17,7 +17,7 @@ import {
   type OutgoingEtcdMessage,
 } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
-import type { LeaderRequestHandler } from "../../../routing/forward-handler.ts";
+import type { AskLeaderHandler } from "../../../routing/forward-handler.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
@@ -36,7 +36,7 @@ const MAX_PEER_URLS = 16;
 /** The MoveLeader response. etcd sends it without a header. */
 const EMPTY_RESPONSE = Buffer.alloc(0);
 
-interface ChangeContext extends ClusterContext {
+interface MembershipChangeContext extends ClusterContext {
   readonly authenticator: Authenticator;
   readonly deadlineMs: number;
   readonly author: ByteString;
@@ -44,18 +44,18 @@ interface ChangeContext extends ClusterContext {
 
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
 type MemberChangeHandler = (
-  context: ChangeContext,
+  context: MembershipChangeContext,
   request: Buffer,
 ) => Promise<OutgoingEtcdMessage<"MemberAddResponse">>;
 
 export function clusterChangeMethods(
-  context: Omit<ChangeContext, "deadlineMs" | "author">,
+  context: Omit<MembershipChangeContext, "deadlineMs" | "author">,
 ): readonly ServedMethod[] {
-  const { node, access, headers, clock } = context;
+  const { node, access, headerEncoder, clock } = context;
 
   const change = (name: keyof typeof RPC.Cluster, make: MemberChangeHandler): ServedMethod => {
     const { path } = RPC.Cluster[name];
-    const answerer: LeaderRequestHandler = async (request, timeoutMs, author) => {
+    const answerer: AskLeaderHandler = async (request, timeoutMs, author) => {
       const deadlineMs = clock.nowMs() + timeoutMs;
       const fields = context.members.runExclusive(() => {
         if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
@@ -66,15 +66,15 @@ export function clusterChangeMethods(
     const ask = access.registerLeaderHandler(path, answerer, { isChange: true });
     const serve: Handler = async (_, call, request) => {
       const fields = await ask(call, request, NO_PERMISSIONS_REQUIRED);
-      return Buffer.concat([headers.encodeHeaderField(0), fields]);
+      return Buffer.concat([headerEncoder.encodeHeaderField(0), fields]);
     };
     return serveUnary<unknown>(context, RPC.Cluster[name], serve);
   };
 
-  const transfer: LeaderRequestHandler = async (request, _, author) => {
+  const transfer: AskLeaderHandler = async (request, _, author) => {
     const target = decodeWithinLimits(request, fieldDecoder("MoveLeaderRequest", "targetID"));
-    const to = requireServerId(context, target, "bad leader transferee");
-    const outcome = await context.audit.runWithAuthor({ kind: "transfer" }, author, () =>
+    const to = toServerIdOrThrow(context, target, "bad leader transferee");
+    const outcome = await context.audit.runChangeAttributedTo({ kind: "transfer" }, author, () =>
       node.transferLeadership(to),
     );
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self"))
@@ -102,8 +102,8 @@ const addMember: MemberChangeHandler = async (context, request) => {
   if (isLearner && learners.length >= context.maxLearners) throw etcdError(ETCD_ERROR_BY_REFUSAL.tooMany);
   const id = context.members.unusedId();
   await requireFreeAddress(context, id, address);
-  await recordMissingPeerUrls(context, peerUrls);
-  await recordAttributes(context, id, { ...UNSTARTED_MEMBER_ATTRIBUTES, peerUrls, isLearner });
+  await backfillPeerUrlsIfSchemesDiffer(context, peerUrls);
+  await commitMemberAttributes(context, id, { ...UNSTARTED_MEMBER_ATTRIBUTES, peerUrls, isLearner });
   await commitChangeOrThrow(context, { kind: "add", id, address });
   const added = context.members.list().filter((member) => member.id === id);
   return { member: toEtcdMembers(context.members, added)[0], members: toEtcdMembers(context.members) };
@@ -111,23 +111,28 @@ const addMember: MemberChangeHandler = async (context, request) => {
 
 const updateMember: MemberChangeHandler = async (context, request) => {
   const { ID, peerURLs: peerUrls } = decodeWithinLimits(request, messageDecoder("MemberUpdateRequest"));
-  const id = requireServerId(context, ID);
+  const id = toServerIdOrThrow(context, ID);
   const address = requirePeerAddress(peerUrls);
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
-  await recordMissingPeerUrls(context, peerUrls);
+  await backfillPeerUrlsIfSchemesDiffer(context, peerUrls);
   if (member.address !== address) {
     await requireFreeAddress(context, id, address);
     await commitChangeOrThrow(context, { kind: "move", id, address });
   }
   // Passing an author produces an audit event. Omit the author if the address has changed, because the "move" above has
   // already produced that event.
-  await recordAttributes(context, id, { peerUrls }, member.address === address ? context.author : undefined);
+  await commitMemberAttributes(
+    context,
+    id,
+    { peerUrls },
+    member.address === address ? context.author : undefined,
+  );
   return { members: toEtcdMembers(context.members) };
 };
 
 const promoteMember: MemberChangeHandler = async (context, request) => {
-  const id = requireServerId(
+  const id = toServerIdOrThrow(
     context,
     decodeWithinLimits(request, fieldDecoder("MemberPromoteRequest", "ID")),
   );
@@ -138,30 +143,36 @@ const promoteMember: MemberChangeHandler = async (context, request) => {
 };
 
 const removeMember: MemberChangeHandler = async (context, request) => {
-  const id = requireServerId(context, decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")));
+  const id = toServerIdOrThrow(
+    context,
+    decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")),
+  );
   await commitChangeOrThrow(context, { kind: "remove", id });
   return { members: toEtcdMembers(context.members) };
 };
 
 /** Converts an etcd member id to a server id. Throws GrpcError if no member has that id. */
-function requireServerId(
+function toServerIdOrThrow(
   { members }: ClusterContext,
   memberId: bigint,
   ifUnknown: EtcdErrorText = "member not found",
 ): MemberId {
-  const id = members.serverIdOf(memberId);
+  const id = members.fromEtcdMemberId(memberId);
   if (id === null) throw etcdError(ifUnknown);
   return id;
 }
 
-async function commitChangeOrThrow(context: ChangeContext, change: ConfigurationChange): Promise<void> {
+async function commitChangeOrThrow(
+  context: MembershipChangeContext,
+  change: ConfigurationChange,
+): Promise<void> {
   const outcome = await commitMembershipChange(context, change, context.deadlineMs);
   if (outcome.kind === "refused") throw etcdError(ETCD_ERROR_BY_REFUSAL[outcome.why]);
   if (outcome.kind !== "done") throw etcdError("request timed out");
 }
 
-async function recordAttributes(
-  { node }: ChangeContext,
+async function commitMemberAttributes(
+  { node }: MembershipChangeContext,
   id: MemberId,
   attributes: Partial<MemberAttributes>,
   author?: ByteString,
@@ -176,11 +187,14 @@ async function recordAttributes(
  * because earlier releases did not store all of them. The scheme of a missing URL is inferred from this member's flags,
  * which is correct only while all members use the same scheme.
  */
-async function recordMissingPeerUrls(context: ChangeContext, newUrls: readonly string[]): Promise<void> {
-  const members = context.members.listWithoutRecordedUrls();
+async function backfillPeerUrlsIfSchemesDiffer(
+  context: MembershipChangeContext,
+  newUrls: readonly string[],
+): Promise<void> {
+  const members = context.members.membersLackingRecordedPeerUrls();
   const urls = [...newUrls, ...members.flatMap(({ peerUrls }) => peerUrls)];
   if (new Set(urls.map((url) => url.split(":", 1)[0])).size === 1) return;
-  await Promise.all(members.map(({ id, peerUrls }) => recordAttributes(context, id, { peerUrls })));
+  await Promise.all(members.map(({ id, peerUrls }) => commitMemberAttributes(context, id, { peerUrls })));
 }
 
 /**
@@ -189,7 +203,7 @@ async function recordMissingPeerUrls(context: ChangeContext, newUrls: readonly s
  * running.
  */
 async function requireFreeAddress(
-  { members, clusterId, clock, authenticator }: ChangeContext,
+  { members, clusterId, clock, authenticator }: MembershipChangeContext,
   id: MemberId,
   address: string,
 ): Promise<void> {
@@ -209,7 +223,7 @@ function requirePeerAddress(peerUrls: readonly string[]): string {
   return address;
 }
 
-const ETCD_ERROR_BY_REFUSAL: Readonly<Record<ChangeRefusal, EtcdErrorText>> = {
+const ETCD_ERROR_BY_REFUSAL: Readonly<Record<MembershipChangeRefusal, EtcdErrorText>> = {
   notReady: "unhealthy cluster",
   inProgress: "unhealthy cluster",
   transferring: "unhealthy cluster",

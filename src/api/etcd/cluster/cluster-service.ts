@@ -1,8 +1,8 @@
 /** etcd's MemberList, Status and Defragment calls, and the gRPC health check. */
-import type { Capacity } from "../../../engine/node/maintenance/capacity.ts";
+import type { StoreCapacity } from "../../../engine/node/maintenance/capacity.ts";
 import { pause, type Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
-import { serverHealth } from "../../http/member-health.ts";
+import { collectServerHealth } from "../../http/member-health.ts";
 import type { Members } from "../../members.ts";
 import { isNotServing, serverProblems } from "../../../health/problems.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
@@ -20,7 +20,7 @@ const DEFRAGMENT_POLL_MS = 100;
 
 export interface ClusterContext extends EtcdContext {
   readonly node: Node;
-  readonly capacity: Capacity;
+  readonly capacity: StoreCapacity;
   readonly clock: Clock;
   readonly members: Members;
   readonly maxLearners: number;
@@ -28,25 +28,25 @@ export interface ClusterContext extends EtcdContext {
 }
 
 export function clusterService(context: ClusterContext): readonly ServedMethod[] {
-  const { headers, node, machine, access, rights, members, capacity, clock } = context;
+  const { headerEncoder, node, machine, access, authorizer, members, capacity, clock } = context;
 
   const memberList: Handler<EtcdMessages["MemberListRequest"]> = async ({ linearizable }, call) => {
     if (linearizable) await access.prepareLinearizableRead(call, NO_PERMISSIONS_REQUIRED);
     else await access.waitForRestartCatchUp(call);
-    rights.check(call, NO_PERMISSIONS_REQUIRED);
-    return headers.encodeResponse(0, "MemberListResponse", { members: toEtcdMembers(members) });
+    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+    return headerEncoder.encodeResponse(0, "MemberListResponse", { members: toEtcdMembers(members) });
   };
 
   const status: Handler = async (_, call) => {
     await access.waitForRestartCatchUp(call);
-    rights.check(call, NO_PERMISSIONS_REQUIRED);
+    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
     const { fileBytes, liveBytes } = machine.store.usage;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
-    return headers.encodeResponse(machine.revision, "StatusResponse", {
+    return headerEncoder.encodeResponse(machine.revision, "StatusResponse", {
       version: ETCD_VERSION,
       dbSize: Math.max(1, fileBytes),
-      leader: leaderId === null ? 0 : members.memberIdOf(leaderId),
+      leader: leaderId === null ? 0 : members.toEtcdMemberId(leaderId),
       raftIndex: lastLogIndex,
       raftTerm: currentTerm,
       raftAppliedIndex: machine.appliedIndex,
@@ -70,7 +70,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   // Disk space is reclaimed automatically, so Defragment only waits for the reclaiming to finish. Operators usually
   // disarm the NOSPACE alarm next, and it would be raised again if the space were still in use.
   const defragment: Handler = async (_, call) => {
-    rights.check(call, NO_PERMISSIONS_REQUIRED);
+    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_WAIT_MS;
     for (
       let before = -1;
@@ -85,7 +85,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   // As in etcd, an alarm or a missing leader does not fail the health check: a liveness probe would restart the member
   // in vain.
   const isServing = async (): Promise<boolean> =>
-    !isNotServing(serverProblems(serverHealth(node, machine, capacity)));
+    !isNotServing(serverProblems(collectServerHealth(node, machine, capacity)));
 
   return [
     serveUnary(context, RPC.Cluster.MemberList, memberList),
@@ -102,6 +102,6 @@ export function toEtcdMembers(
   listed: ReturnType<Members["list"]> = members.list(),
 ): readonly EtcdMessages["Member"][] {
   return listed.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
-    return { ID: members.memberIdOf(id), name, peerURLs: peerUrls, clientURLs: clientUrls, isLearner };
+    return { ID: members.toEtcdMemberId(id), name, peerURLs: peerUrls, clientURLs: clientUrls, isLearner };
   });
 }

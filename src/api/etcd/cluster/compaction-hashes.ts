@@ -13,38 +13,38 @@ import type { StateReader } from "../../../engine/kv/state-reader.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { computeEtcdHashKv } from "../../../etcd-files/key-hash.ts";
-import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 
 const MAX_COMPACTION_HASHES = 10;
-const MAX_CACHED_HASHES = 1024;
+const MAX_CACHED_HASH_KV_RESULTS = 1024;
 
 /** A store up to this size is hashed whenever a client requests a compaction. */
-const MAX_AUTO_HASH_STORE_BYTES = 16 * 1024 * 1024;
+const MAX_BYTES_TO_HASH_ON_COMPACTION = 16 * 1024 * 1024;
 
 export interface RevisionHash {
   readonly hash: number;
   readonly compactedRevision: Revision;
 }
 
-class StoreHashes {
-  readonly cachedHashKvResults = new FifoMap<RevisionHash, Revision>(MAX_CACHED_HASHES);
+class StoreHashCache {
+  readonly cachedHashKvResults = new FifoMap<RevisionHash, Revision>(MAX_CACHED_HASH_KV_RESULTS);
   /** The hashes of recently compacted revisions. A hash is null if it could not be computed. */
   readonly compactionHashes = new FifoMap<Promise<RevisionHash | null>, Revision>(MAX_COMPACTION_HASHES);
 }
 
-export class CompactionHashes {
+export class CompactedRevisionHashes {
   readonly #machine: StateReader;
-  readonly #queue: TurnQueue;
+  readonly #turnQueue: FairScheduler;
   /**
    * Hashes are kept per store. When a standby loads a copy of its source cluster, it gets a new store with a different
    * history, for which the old hashes are wrong.
    */
-  readonly #hashesByStore = new WeakMap<StoreReader, StoreHashes>();
+  readonly #hashesByStore = new WeakMap<StoreReader, StoreHashCache>();
   #isStopped = false;
 
-  constructor(machine: StateReader, queue: TurnQueue) {
+  constructor(machine: StateReader, queue: FairScheduler) {
     this.#machine = machine;
-    this.#queue = queue;
+    this.#turnQueue = queue;
   }
 
   /** Returns the hash that was saved when the store was compacted to `revision`, or undefined if none is kept. */
@@ -67,7 +67,7 @@ export class CompactionHashes {
     const answer = cachedHashKvResults.get(revision);
     if (answer?.compactedRevision === store.compactedRevision)
       void compactionHashes.set(revision, Promise.resolve(answer));
-    else if (mayCompute && store.usage.liveBytes <= MAX_AUTO_HASH_STORE_BYTES)
+    else if (mayCompute && store.usage.liveBytes <= MAX_BYTES_TO_HASH_ON_COMPACTION)
       void compactionHashes.set(revision, this.#computeHash(revision));
   }
 
@@ -89,7 +89,7 @@ export class CompactionHashes {
       let step = steps.next();
       while (step.done !== true) {
         const isDamaged = step.value !== undefined;
-        step = await this.#queue.run(
+        step = await this.#turnQueue.run(
           () => (isDamaged || !isWanted() ? steps.return(null) : steps.next()),
           this,
         );
@@ -101,7 +101,7 @@ export class CompactionHashes {
     }
   }
 
-  #hashesOf(store: StoreReader): StoreHashes {
-    return this.#hashesByStore.getOrInsertComputed(store, () => new StoreHashes());
+  #hashesOf(store: StoreReader): StoreHashCache {
+    return this.#hashesByStore.getOrInsertComputed(store, () => new StoreHashCache());
   }
 }

@@ -6,7 +6,7 @@ import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { runStepsOnQueue } from "../long-range.ts";
-import type { CompactionHashes, RevisionHash } from "./compaction-hashes.ts";
+import type { CompactedRevisionHashes, RevisionHash } from "./compaction-hashes.ts";
 import type { EtcdContext } from "../context.ts";
 import type { EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
@@ -26,7 +26,7 @@ const KEYS_PER_STEP = 1024;
 export function hashService(
   context: EtcdContext,
   hasher: StateHasher,
-  kept: CompactionHashes,
+  kept: CompactedRevisionHashes,
 ): readonly ServedMethod[] {
   return [
     serveUnary(context, RPC.Maintenance.Hash, hashHandler(context)),
@@ -36,10 +36,10 @@ export function hashService(
 
 function hashHandler(context: EtcdContext): Handler {
   return async (_, call) => {
-    const { access, machine, headers } = context;
+    const { access, machine, headerEncoder } = context;
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
     const { revision } = machine;
-    return headers.encodeResponse(revision, "HashResponse", {
+    return headerEncoder.encodeResponse(revision, "HashResponse", {
       hash: await hashAt(context, revision, call, keyIndexHash),
     });
   };
@@ -48,16 +48,16 @@ function hashHandler(context: EtcdContext): Handler {
 function hashKvHandler(
   context: EtcdContext,
   hasher: StateHasher,
-  kept: CompactionHashes,
+  kept: CompactedRevisionHashes,
 ): Handler<EtcdMessages["HashKVRequest"]> {
   return async (request, call) => {
-    const { access, machine, headers } = context;
+    const { access, machine, headerEncoder } = context;
     const wanted = int64ToNearestNumber(request.revision);
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
     if (call.header(NON_KEY_STATE_HASH_HEADER) !== null) {
       const state = await hasher.hashWithoutKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
-      return headers.encodeResponse(machine.revision, "HashKVResponse", {
+      return headerEncoder.encodeResponse(machine.revision, "HashKVResponse", {
         hash: Number.parseInt(state.hash.slice(0, 8), 16),
         hash_revision: state.index,
       });
@@ -83,7 +83,7 @@ function hashKvHandler(
       compact_revision: found.compactedRevision || -1,
       hash_revision: revision,
     };
-    return headers.encodeResponse(machine.revision, "HashKVResponse", fields);
+    return headerEncoder.encodeResponse(machine.revision, "HashKVResponse", fields);
   };
 }
 

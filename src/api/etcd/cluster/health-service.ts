@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import type { FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
@@ -22,18 +22,18 @@ const SERVICE_UNKNOWN = 3;
 const HEALTH_POLL_INTERVAL_MS = 500;
 
 /** Resolves to whether the server is healthy. Must not reject. */
-type IsServing = () => Promise<boolean>;
+type HealthProbe = () => Promise<boolean>;
 
-export function healthService(isServing: IsServing, queue: TurnQueue): readonly ServedMethod[] {
+export function healthService(isServing: HealthProbe, queue: FairScheduler): readonly ServedMethod[] {
   const check = async (request: Buffer): Promise<Buffer> => {
     if (!decodeWithinLimits(request, hasEmptyServiceName))
       throw new GrpcError(STATUS.notFound, "unknown service");
     return encodeMessage([[STATUS_FIELD, (await isServing()) ? SERVING : NOT_SERVING]]);
   };
-  return [serveUnary({ queue }, RPC.Health.Check, check), healthWatchMethod(isServing, queue)];
+  return [serveUnary({ queue }, RPC.Health.Check, check), createHealthWatchMethod(isServing, queue)];
 }
 
-export function healthWatchMethod(isServing: IsServing, queue: TurnQueue): ServedMethod {
+export function createHealthWatchMethod(isServing: HealthProbe, queue: FairScheduler): ServedMethod {
   const status = async (): Promise<number> => ((await isServing()) ? SERVING : NOT_SERVING);
   /** The status last sent on each stream. All streams share one poll timer. */
   const watchers = new Map<ServerStream, number>();

@@ -9,13 +9,13 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { etcdError, EMPTY_STANDBY_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
+import { streamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import { etcdError, STANDBY_NOT_LOADED_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
 import { NON_BCRYPT_USERS_WARNING, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { FrozenStateParts } from "../../../engine/kv/state/kv-state.ts";
-import { repairableOrThrow, DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { asRepairableDamageOrRethrow, DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { PinEvictionHandler } from "../../../engine/kv/store/store-reader.ts";
-import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
+import { SNAPSHOT_RESPONSE_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
@@ -25,7 +25,7 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../../routing/write-routing.ts";
 import { damageToGrpcError, waitForValueRepair } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
-import { checkLeader } from "../leader-requirement.ts";
+import { checkHasLeaderIfRequired } from "../leader-requirement.ts";
 import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import type { ServedMethod } from "../../calls/pipeline.ts";
@@ -33,7 +33,7 @@ import type { ServedMethod } from "../../calls/pipeline.ts";
 /** How long a snapshot waits for a leader: enough for an election. */
 const LEADER_WAIT_MS = 2000;
 /** How long a Snapshot call waits for this member to catch up with the leader before the call fails. */
-const CATCH_UP_TIMEOUT_MS = 7000;
+const CATCH_UP_WITH_LEADER_TIMEOUT_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_TIMEOUT_MS = 5 * 60_000;
 /** A shorter idle timeout, which applies when the store is nearly full and needs the space that the snapshot pins. */
@@ -46,30 +46,30 @@ const SNAPSHOT_ABORTED_ERROR = new GrpcError(
 
 export interface SnapshotContext extends Pick<
   EtcdContext,
-  "audit" | "machine" | "rights" | "queue" | "clock" | "hasLeader"
+  "audit" | "machine" | "authorizer" | "queue" | "clock" | "hasLeader"
 > {
   readonly node: Pick<Node, "awaitLinearizableRead" | "status" | "termAt" | "maintenance" | "logFeed">;
   readonly clusterId: string;
   readonly log: Pick<Logger, "warn">;
 }
 
-export function snapshotMethod(context: SnapshotContext): ServedMethod {
+export function createSnapshotMethod(context: SnapshotContext): ServedMethod {
   const serve = (stream: ServerStream): Promise<void> =>
-    sendBackup(context, stream).catch((error: unknown) => {
-      if (error instanceof DamagedValue) throw damageToGrpcError(error);
+    sendSnapshot(context, stream).catch((error: unknown) => {
+      if (error instanceof DamagedValueError) throw damageToGrpcError(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
-  return [RPC.Maintenance.Snapshot.path, streaming(serve, context.queue)];
+  return [RPC.Maintenance.Snapshot.path, streamingMethod(serve, context.queue)];
 }
 
-async function sendBackup(context: SnapshotContext, stream: ServerStream): Promise<void> {
-  const { rights, queue, log, clock } = context;
+async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Promise<void> {
+  const { authorizer, queue, log, clock } = context;
   const { call } = stream;
-  checkLeader(context, call);
-  const isCurrent = await tryCatchUp(context, stream);
-  rights.check(call, NO_PERMISSIONS_REQUIRED);
-  if (context.node.logFeed.awaitsStandbyLoad)
-    throw new GrpcError(STATUS.failedPrecondition, EMPTY_STANDBY_ERROR_TEXT);
+  checkHasLeaderIfRequired(context, call);
+  const isCurrent = await tryCatchUpWithLeader(context, stream);
+  authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+  if (context.node.logFeed.isStandbyAwaitingFirstCopy)
+    throw new GrpcError(STATUS.failedPrecondition, STANDBY_NOT_LOADED_ERROR_TEXT);
   let progressMs = clock.nowMs();
   const { header, state } = await pinSnapshotState(context, (pressure) => {
     if (pressure === "near" && clock.nowMs() - progressMs < LOW_SPACE_IDLE_TIMEOUT_MS) return;
@@ -78,16 +78,16 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   });
   try {
     const { revision } = state.store;
-    context.audit.recordDownload("a snapshot", rights.authorOf(call));
+    context.audit.recordDownload("a snapshot", authorizer.authorOf(call));
     if (!isCurrent)
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NON_BCRYPT_USERS_WARNING, { users });
-    const chunks = resumableChunks(() => streamEtcdSnapshot(header, state, () => clock.nowMs()));
+    const chunks = chunksResumingAfterRepair(() => streamEtcdSnapshot(header, state, () => clock.nowMs()));
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
       if (step === null || step.done === true) return;
-      if (step.value instanceof DamagedValue) {
+      if (step.value instanceof DamagedValueError) {
         if (!(await waitForValueRepair(clock, call, step.value))) throw step.value;
         await context.node.maintenance.valueRepair.untilRepaired();
       } else if (step.value !== null) await sendChunk(context, stream, step.value);
@@ -102,9 +102,9 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
  * Yields the snapshot file's chunks. If a value is damaged, yields the error so that the caller can wait for the
  * repair. It then generates the file again, and skips the bytes that were already sent.
  */
-function* resumableChunks(
+function* chunksResumingAfterRepair(
   begin: () => Iterable<FileChunk | null>,
-): Generator<FileChunk | DamagedValue | null, void, void> {
+): Generator<FileChunk | DamagedValueError | null, void, void> {
   for (let sentBytes = 0; ;) {
     let end = 0;
     try {
@@ -116,13 +116,16 @@ function* resumableChunks(
       }
       return;
     } catch (error) {
-      yield repairableOrThrow(error);
+      yield asRepairableDamageOrRethrow(error);
     }
   }
 }
 
 /** Resolves to true when this member has applied everything that was acknowledged, and to false if no leader can confirm that. */
-async function tryCatchUp({ node, rights, clock }: SnapshotContext, stream: ServerStream): Promise<boolean> {
+async function tryCatchUpWithLeader(
+  { node, authorizer, clock }: SnapshotContext,
+  stream: ServerStream,
+): Promise<boolean> {
   const startMs = clock.nowMs();
   const leaderMs = Math.min(LEADER_WAIT_MS, (stream.call.remainingMs ?? Infinity) / 2);
   for (;;) {
@@ -135,8 +138,8 @@ async function tryCatchUp({ node, rights, clock }: SnapshotContext, stream: Serv
     // A new leader with a full disk cannot commit an entry, so it cannot serve ReadIndex. Treat that as having no
     // leader.
     const lacksLeader = leaderId === null || (role === "leader" && diskFull);
-    if (lacksLeader && waitedMs >= leaderMs && !rights.isCatchingUp) return false;
-    if (waitedMs >= CATCH_UP_TIMEOUT_MS || stream.signal.aborted) {
+    if (lacksLeader && waitedMs >= leaderMs && !authorizer.isMemberCatchingUp) return false;
+    if (waitedMs >= CATCH_UP_WITH_LEADER_TIMEOUT_MS || stream.signal.aborted) {
       const why = diskFull ? "its disk is full" : "it has not caught up";
       throw new GrpcError(
         STATUS.unavailable,
@@ -162,7 +165,7 @@ async function pinSnapshotState(
     const term = node.termAt(index);
     if (term !== null && !machine.isApplying) {
       const header = { clusterId, position: { index, term }, configuration };
-      return { header, state: machine.freezeWithHistory(onPressure) };
+      return { header, state: machine.openFrozenViewWithHistory(onPressure) };
     }
     await pause(clock, 1);
   }
@@ -176,11 +179,11 @@ async function sendChunk(
 ): Promise<void> {
   const fields = new MessageWriter(64);
   fields.writeInteger(bytes.length);
-  fields.writeInteger(bytesTag(SNAPSHOT_RESPONSE.blob));
-  fields.writeField(SNAPSHOT_RESPONSE.version, ETCD_VERSION);
-  fields.writeField(SNAPSHOT_RESPONSE.remaining_bytes, remainingFileBytes);
+  fields.writeInteger(bytesTag(SNAPSHOT_RESPONSE_FIELDS.blob));
+  fields.writeField(SNAPSHOT_RESPONSE_FIELDS.version, ETCD_VERSION);
+  fields.writeField(SNAPSHOT_RESPONSE_FIELDS.remaining_bytes, remainingFileBytes);
   fields.writeBytes(lengthPrefixOf(fields.byteLength + bytes.length));
-  stream.call.sendPart(fields.toBuffer(0));
+  stream.call.sendPartOfMessage(fields.toBuffer(0));
   const idle = Promise.withResolvers<never>();
   const timer = clock.setTimer(IDLE_TIMEOUT_MS, () => {
     idle.reject(new GrpcError(STATUS.deadlineExceeded, "the client has stopped reading the snapshot"));

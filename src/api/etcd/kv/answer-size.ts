@@ -3,7 +3,7 @@
  * memory, so the estimates are used to limit how many of these calls run at once.
  */
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
+import { DELETE_RANGE_REQUEST_FIELDS, PUT_REQUEST_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { ResponseSizeEstimator } from "../../../net/grpc/server/unary-method.ts";
 import { RPC } from "../../../net/methods.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../../net/requests/request-limits.ts";
@@ -14,7 +14,7 @@ import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
  * How much of the server's memory budget a call reserves if its response may be large. This value allows 128 such calls
  * at once per connection, and 256 in total.
  */
-const RESERVED_RESPONSE_BYTES = 28 * 1024;
+const BYTES_RESERVED_PER_LARGE_RESPONSE = 28 * 1024;
 
 /** A response up to this size reserves no extra memory, because the amount that every call reserves roughly covers it. */
 export const SMALL_RESPONSE_BYTES = 32 * 1024;
@@ -22,7 +22,7 @@ export const SMALL_RESPONSE_BYTES = 32 * 1024;
 /** The estimator decodes requests of any size. The handler enforces the configured size limit later. */
 const NO_SIZE_LIMIT: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
-const LARGE_RESPONSE_ESTIMATOR: ResponseSizeEstimator = () => RESERVED_RESPONSE_BYTES;
+const LARGE_RESPONSE_ESTIMATOR: ResponseSizeEstimator = () => BYTES_RESERVED_PER_LARGE_RESPONSE;
 
 /**
  * Returns the estimator for a method's response size, or null if the method never returns stored values. The estimator
@@ -36,11 +36,12 @@ export function responseSizeEstimator({
   const field = PREV_KV_FIELD_BY_PATH[path];
   if (field === undefined) return null;
   const hasField = (cursor: MessageCursor): boolean => cursor.seekToTag(integerTag(field));
-  return (request) => (decodeWithinLimits(request, hasField, NO_SIZE_LIMIT) ? RESERVED_RESPONSE_BYTES : 0);
+  return (request) =>
+    decodeWithinLimits(request, hasField, NO_SIZE_LIMIT) ? BYTES_RESERVED_PER_LARGE_RESPONSE : 0;
 }
 
 /** The number of the field `prev_kv`. */
 const PREV_KV_FIELD_BY_PATH: Readonly<Record<string, number>> = {
-  [RPC.KV.Put.path]: PUT_REQUEST.prev_kv,
-  [RPC.KV.DeleteRange.path]: DELETE_RANGE_REQUEST.prev_kv,
+  [RPC.KV.Put.path]: PUT_REQUEST_FIELDS.prev_kv,
+  [RPC.KV.DeleteRange.path]: DELETE_RANGE_REQUEST_FIELDS.prev_kv,
 };

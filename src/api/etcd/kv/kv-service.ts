@@ -1,12 +1,12 @@
 /** etcd's KV service. */
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
-import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { oldestRequestedRevision, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
 import { ZeroCopyPut } from "../../../engine/kv/commands/command-codec.ts";
-import type { CommandContent, OperationCommand } from "../../../engine/kv/commands/command.ts";
+import type { CommandContent, EtcdWriteCommand } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
-import { writeResult } from "../../../engine/kv/txn/result-codec.ts";
+import { writeResponseFields } from "../../../engine/kv/txn/result-codec.ts";
 import { decodeDelete, decodePut, decodeTransaction } from "../../../engine/kv/txn/transaction-codec.ts";
 import type {
   KvOperation,
@@ -15,7 +15,7 @@ import type {
   RangeOperation,
   TxnOperation,
 } from "../../../engine/kv/txn/transaction.ts";
-import { ClientPin } from "../../../engine/watch/client-pin.ts";
+import { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
 import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
 import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
@@ -26,21 +26,21 @@ import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, returnedKeyCount } from "
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
-import { dependsOnValueOrder, prefetchRequiredValues, reusesDamagedValue } from "./ordered-values.ts";
-import { rangeStreamMethod } from "./range-stream.ts";
+import { dependsOnValueOrder, prefetchRequiredValues, wouldKeepDamagedValue } from "./ordered-values.ts";
+import { createRangeStreamMethod } from "./range-stream.ts";
 import { revisionOfRetriedRead } from "./repeated-read.ts";
 import {
   checkOpCountAndDuplicateKeys,
-  checkScansPerKey,
+  checkOverlappingScanLimit,
   comparesRanges,
-  maxScansPerKey,
+  maxOverlappingScans,
 } from "./transaction-check.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import {
   type RequiredPermission,
-  permissionsOfOperation,
+  permissionsNeededForOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
 import { int64ToNearestNumber } from "../../../base/protobuf/message-cursor.ts";
 import { HeaderField } from "../../../net/grpc/http2/hpack/header-table.ts";
@@ -49,12 +49,12 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
   const { Range, Put, DeleteRange, Txn } = RPC.KV;
   return [
     serveUnary(context, Range, (operation, call) => handleRange(context, operation, call)),
-    rangeStreamMethod(context),
+    createRangeStreamMethod(context),
     serveUnary(context, Put, (put, call, bytes) => {
       if (mustUseV1RequestLimits(context)) decodeWithinLimits(bytes, decodePut);
       const content = put instanceof ZeroCopyPut ? put : toPutCommand(put);
       return content.kind === "operation"
-        ? prefetchAndWrite(context, call, content.operation)
+        ? prefetchRequiredValuesThenWrite(context, call, content.operation)
         : commitWrite(context, call, content);
     }),
     serveUnary(context, DeleteRange, (operation, call, bytes) => {
@@ -62,7 +62,7 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
       return commitWrite(context, call, { kind: "operation", operation });
     }),
     serveUnary(context, Txn, (operation, call, bytes) => handleTxn(context, operation, call, bytes)),
-    compactMethod(context),
+    createCompactionMethod(context),
   ];
 }
 
@@ -71,8 +71,8 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
  * standby refuses compactions that have retry ids. On a standby, the request is therefore passed to the leader, which
  * proposes the compaction without them.
  */
-function compactMethod(context: EtcdContext): ServedMethod {
-  const { access, headers, machine, rights } = context;
+function createCompactionMethod(context: EtcdContext): ServedMethod {
+  const { access, headerEncoder, machine, authorizer } = context;
   const compactAsLeader = async (request: Buffer): Promise<Buffer> => {
     const { revision } = decodeWithinLimits(request, messageDecoder("CompactionRequest"));
     await access.writeAsLeader({ kind: "compact", revision: int64ToNearestNumber(revision) });
@@ -82,8 +82,8 @@ function compactMethod(context: EtcdContext): ServedMethod {
   return serveUnary(context, RPC.KV.Compact, async ({ revision }, call, bytes) => {
     const content = { kind: "compact", revision: int64ToNearestNumber(revision) } as const;
     if (!machine.clusterInfo.isStandby) return commitWrite(context, call, content);
-    await askLeader(call, bytes, rights.permissionsForCommand(content));
-    return headers.encodeHeaderField(machine.revision);
+    await askLeader(call, bytes, authorizer.permissionsForCommand(content));
+    return headerEncoder.encodeHeaderField(machine.revision);
   });
 }
 
@@ -94,7 +94,7 @@ function commitWrite(
 ): Promise<Buffer | ChunkedMessage> {
   return context.access.writeAndRespond(call, content, ({ revision, response }, long) =>
     long === undefined
-      ? context.headers.prependHeaderTo(revision, response)
+      ? context.headerEncoder.prependHeaderToFields(revision, response)
       : buildLargeWriteResponse(context, call, content, revision, long),
   );
 }
@@ -115,18 +115,18 @@ function buildLargeWriteResponse(
     call,
     oldest,
     buildResponseInSteps(
-      context.headers.encodeHeaderField(revision),
+      context.headerEncoder.encodeHeaderField(revision),
       long,
       context.machine.store.newWorkBudget(),
     ),
   ).then(
     (response) =>
-      "chunks" in response ? { ...response, chunks: appliedWriteResponseChunks(response) } : response,
+      "chunks" in response ? { ...response, chunks: chunksWithDataLossAsUnavailable(response) } : response,
     rethrowDataLossAsUnavailable,
   );
 }
 
-function* appliedWriteResponseChunks({ chunks }: ChunkedMessage): Generator<Uint8Array> {
+function* chunksWithDataLossAsUnavailable({ chunks }: ChunkedMessage): Generator<Uint8Array> {
   try {
     yield* chunks;
   } catch (error) {
@@ -151,10 +151,10 @@ async function buildPinnedResponse(
   { queue, machine, clock }: EtcdContext,
   call: ServerCall,
   revision: Revision,
-  steps: Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void>,
+  steps: Generator<number | DamagedValueError | void, Buffer | ChunkedMessage, void>,
   isRepeatable = false,
 ): Promise<Buffer | ChunkedMessage> {
-  const pin = new ClientPin(machine, clock, revision);
+  const pin = new ExpiringRevisionPin(machine, clock, revision);
   try {
     const response = await runStepsWithMemoryBudget(queue, call, steps, pin);
     if ("chunks" in response)
@@ -182,7 +182,7 @@ function executeRead(
   if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
   const revision = repeated > 0 ? repeated : store.revision;
   const run = { store, readRevision: revision, workBudget: store.newWorkBudget() };
-  function* steps(): Generator<number | DamagedValue | void, Buffer | ChunkedMessage, void> {
+  function* steps(): Generator<number | DamagedValueError | void, Buffer | ChunkedMessage, void> {
     const all: TxnOperation =
       operation.kind === "range"
         ? { kind: "transaction", compare: [], success: [operation], failure: [] }
@@ -193,7 +193,11 @@ function executeRead(
     );
     if (outcome.kind === "refused") throw etcdError(ETCD_TEXT_BY_REFUSAL[outcome.why]);
     const result = all === operation ? outcome.result : (outcome.result.results[0] ?? outcome.result);
-    return yield* buildResponseInSteps(context.headers.encodeHeaderField(revision), result, run.workBudget);
+    return yield* buildResponseInSteps(
+      context.headerEncoder.encodeHeaderField(revision),
+      result,
+      run.workBudget,
+    );
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRequestedRevision(operation)));
   return buildPinnedResponse(context, call, oldest, steps(), true);
@@ -232,9 +236,10 @@ async function authorizeTransaction(
 ): Promise<void> {
   // Permissions come first because the error for an exceeded limit reveals how many keys a range has. An unauthorised
   // caller could use such counts to guess key names.
-  const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, context.machine.store);
+  const needs = (): Iterable<RequiredPermission> =>
+    permissionsNeededForOperation(operation, context.machine.store);
   try {
-    context.rights.check(call, needs);
+    context.authorizer.check(call, needs);
   } catch {
     // Catch up and check again: this member may not have applied the permission's grant yet.
     await context.access.prepareLinearizableRead(call, needs);
@@ -245,17 +250,17 @@ async function authorizeTransaction(
  * Proposes an operation. If applying it depends on stored values, first checks that those values are readable (see
  * ordered-values.ts).
  */
-function prefetchAndWrite(
+function prefetchRequiredValuesThenWrite(
   context: EtcdContext,
   call: ServerCall,
-  operation: OperationCommand["operation"],
+  operation: EtcdWriteCommand["operation"],
 ): Promise<Buffer | ChunkedMessage> {
   const { machine, access, queue } = context;
   const propose = (): Promise<Buffer | ChunkedMessage> =>
     commitWrite(context, call, { kind: "operation", operation });
-  if (!dependsOnValueOrder(operation) && !reusesDamagedValue(machine, operation)) return propose();
+  if (!dependsOnValueOrder(operation) && !wouldKeepDamagedValue(machine, operation)) return propose();
   return access
-    .prepareLinearizableRead(call, () => permissionsOfOperation(operation, machine.store))
+    .prepareLinearizableRead(call, () => permissionsNeededForOperation(operation, machine.store))
     .then(() => runStepsOnQueue(queue, call, prefetchRequiredValues(machine, operation)))
     .then(propose);
 }
@@ -267,11 +272,11 @@ function executeTransaction(
   operation: TxnOperation,
 ): Promise<Buffer | ChunkedMessage> {
   const { machine, access } = context;
-  checkScansPerKey(operation, maxScansPerKey(context.requestLimits));
+  checkOverlappingScanLimit(operation, maxOverlappingScans(context.requestLimits));
   checkV1TransactionLimits(machine, operation);
-  const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
-  if (!isReadOnly(operation)) return prefetchAndWrite(context, call, operation);
-  const reader = callerForReadOnlyTxn(context, call, operation);
+  const needs = (): Iterable<RequiredPermission> => permissionsNeededForOperation(operation, machine.store);
+  if (!isReadOnly(operation)) return prefetchRequiredValuesThenWrite(context, call, operation);
+  const reader = effectiveCallerOfReadOnlyTxn(context, call, operation);
   const isReady = isSerializable(operation)
     ? access.prepareSerializableRead(reader, needs)
     : access.prepareLinearizableRead(reader, needs);
@@ -281,7 +286,7 @@ function executeTransaction(
       return executeRead(context, call, operation, revisionOfRetriedRead(request));
     },
     (error: unknown) => {
-      if (reader !== call || callerForReadOnlyTxn(context, call, operation) === call) throw error;
+      if (reader !== call || effectiveCallerOfReadOnlyTxn(context, call, operation) === call) throw error;
       // This member learned during the wait that authentication is enabled, but the transaction needs no login.
       return executeTransaction(context, call, request, operation);
     },
@@ -293,13 +298,14 @@ function executeTransaction(
  * needs no login, so for an anonymous client it runs as an internal call of the server. If the client sends a token,
  * the token must still be valid.
  */
-function callerForReadOnlyTxn(
-  { rights, machine }: EtcdContext,
+function effectiveCallerOfReadOnlyTxn(
+  { authorizer, machine }: EtcdContext,
   call: ServerCall,
   operation: TxnOperation,
 ): StoreCaller {
-  const isAnonymous = rights.isAuthEnabled && tokenOf(call) === null && rights.userOf(call) === "";
-  if (!isAnonymous || permissionsOfOperation(operation, machine.store).next().done !== true) return call;
+  const isAnonymous = authorizer.isAuthEnabled && tokenOf(call) === null && authorizer.userOf(call) === "";
+  if (!isAnonymous || permissionsNeededForOperation(operation, machine.store).next().done !== true)
+    return call;
   return { connection: null, header: () => null, remainingMs: call.remainingMs, record: call.record };
 }
 
@@ -310,7 +316,7 @@ function isReadOnly(operation: KvOperation): boolean {
 
 function handleRange(context: EtcdContext, operation: RangeOperation, call: ServerCall): ReturnType<Handler> {
   const { machine, access } = context;
-  const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
+  const needs = (): Iterable<RequiredPermission> => permissionsNeededForOperation(operation, machine.store);
   const respond = (): ReturnType<Handler> | null => answerRange(context, call, operation);
   return operation.serializable
     ? access.prepareSerializableRead(call, needs).then(respond)
@@ -322,18 +328,20 @@ function answerRange(
   call: ServerCall,
   operation: RangeOperation,
 ): ReturnType<Handler> | null {
-  const { machine, headers } = context;
+  const { machine, headerEncoder } = context;
   if (!operation.serializable) requireNotStandby(context);
   // Fast path for a single key, the most common range. Reading and encoding it in steps would add 2 µs.
   const found = operation.revision === 0 ? readSingleKey(machine.store, operation, machine.revision) : null;
-  if (found === null || !found.versions.allValuesFitIn(MAX_EAGER_ENCODE_BYTES))
+  if (found === null || !found.versions.hasNoValueLongerThan(MAX_EAGER_ENCODE_BYTES))
     return executeRead(context, call, operation);
   try {
     // Reply synchronously. If the response were returned through a promise, it would be sent only after all other reads
     // of the same ReadIndex batch had run.
-    call.reply(headers.encodeResponseWithWriter(found.revision, (out) => writeResult(out, found)));
+    call.reply(
+      headerEncoder.encodeResponseWithWriter(found.revision, (out) => writeResponseFields(out, found)),
+    );
   } catch (error) {
-    if (error instanceof DamagedValue) return executeRead(context, call, operation);
+    if (error instanceof DamagedValueError) return executeRead(context, call, operation);
     throw error;
   }
   machine.store.counts.rangeReads += 1;

@@ -9,7 +9,7 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../../../engine/kv/steps.ts";
-import { retryAfterRepair, DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { retryAfterRepair, DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
@@ -25,29 +25,29 @@ export function dependsOnValueOrder(operation: KvOperation): boolean {
 }
 
 /** Returns whether a put with `ignore_value` would keep a damaged value. Reads each such value to find out. */
-export function reusesDamagedValue(machine: StateReader, operation: KvOperation): boolean {
+export function wouldKeepDamagedValue(machine: StateReader, operation: KvOperation): boolean {
   if (operation.kind === "transaction")
     return [operation.success, operation.failure].some((branch) =>
-      branch.some((inner) => reusesDamagedValue(machine, inner)),
+      branch.some((inner) => wouldKeepDamagedValue(machine, inner)),
     );
   if (operation.kind !== "put" || operation.value !== null) return false;
   try {
-    return prefetchReusedValue(machine, operation.key).next().done !== true;
+    return prefetchValueKeptByPut(machine, operation.key).next().done !== true;
   } catch (error) {
-    if (error instanceof DamagedValue) return true;
+    if (error instanceof DamagedValueError) return true;
     throw error;
   }
 }
 
 /**
  * Reads the stored values that the operation needs for sorting, for a "greater" or "less" comparison, or for
- * `ignore_value`. Throws DamagedValue if a value is lost, unless only `ignore_value` needs it.
+ * `ignore_value`. Throws DamagedValueError if a value is lost, unless only `ignore_value` needs it.
  */
 export function* prefetchRequiredValues(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* prefetchRangeValues(machine, operation.range, operation.revision);
   if (operation.kind === "put" && operation.value === null)
-    yield* prefetchReusedValue(machine, operation.key);
+    yield* prefetchValueKeptByPut(machine, operation.key);
   if (operation.kind !== "transaction") return;
   for (const { range } of operation.compare.filter(isValueOrderComparison))
     yield* prefetchRangeValues(machine, range, 0);
@@ -55,11 +55,11 @@ export function* prefetchRequiredValues(machine: StateReader, operation: KvOpera
     yield* prefetchRequiredValues(machine, inner);
 }
 
-function* prefetchReusedValue({ store }: StateReader, key: ByteString): Steps<void> {
+function* prefetchValueKeptByPut({ store }: StateReader, key: ByteString): Steps<void> {
   try {
     yield* retryAfterRepair(() => store.get(key)?.value);
   } catch (error) {
-    if (!(error instanceof DamagedValue) || error.copySearchState !== "lost") throw error;
+    if (!(error instanceof DamagedValueError) || error.intactCopySearchState !== "lost") throw error;
   }
 }
 
@@ -75,7 +75,7 @@ function* prefetchRangeValues({ store }: StateReader, range: KeyRange, wanted: R
   try {
     for (const version of store.versionsAt(range, revision)) {
       const value = yield* retryAfterRepair(() => version?.value ?? "");
-      if (pace.spend(1 + value.length / BYTES_PER_WORK_UNIT)) yield;
+      if (pace.chargeAndCheckExhausted(1 + value.length / BYTES_PER_WORK_UNIT)) yield;
     }
   } finally {
     unpin();

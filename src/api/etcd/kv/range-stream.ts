@@ -7,11 +7,11 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { readRange, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { WorkBudget, Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
-import type { DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import type { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
-import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { RANGE_STREAM_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
+import { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
+import { RANGE_STREAM_RESPONSE_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, ETCD_TEXT_BY_REFUSAL } from "../../../net/wire/etcd-errors.ts";
@@ -22,7 +22,7 @@ import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import {
   type RequiredPermission,
-  permissionsOfOperation,
+  permissionsNeededForOperation,
 } from "../../../engine/kv/auth/required-permissions.ts";
 
 /** As in etcd, the first chunk has ten keys, and the number doubles with each further chunk. */
@@ -41,12 +41,12 @@ export function requireStreamable(operation: RangeOperation): RangeOperation {
   return operation;
 }
 
-export function rangeStreamMethod(context: EtcdContext): ServedMethod {
+export function createRangeStreamMethod(context: EtcdContext): ServedMethod {
   const { machine, access, clock } = context;
   return serveStream(context, RPC.KV.RangeStream, async (request, stream) => {
     const { call } = stream;
     const operation = requireStreamable(request);
-    const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
+    const needs = (): Iterable<RequiredPermission> => permissionsNeededForOperation(operation, machine.store);
     await (operation.serializable
       ? access.prepareSerializableRead(call, needs)
       : access.prepareLinearizableRead(call, needs));
@@ -54,21 +54,21 @@ export function rangeStreamMethod(context: EtcdContext): ServedMethod {
     const refusal = revisionRefusal(machine.store, operation.revision);
     if (refusal !== null) throw etcdError(ETCD_TEXT_BY_REFUSAL[refusal]);
     const revision = operation.revision > 0 ? operation.revision : machine.revision;
-    const pin = new ClientPin(machine, clock, revision);
-    const send = operation.sortBy === "key" ? sendChunks : sendSorted;
+    const pin = new ExpiringRevisionPin(machine, clock, revision);
+    const send = operation.sortBy === "key" ? sendChunks : sendRangeSortedByNonKeyField;
     return send(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
   });
 }
 
 async function sendChunks(
-  { queue, headers }: EtcdContext,
+  { queue, headerEncoder }: EtcdContext,
   stream: ServerStream,
   { range, revision, limit, keysOnly, countOnly }: RangeOperation,
-  pin: ClientPin,
+  pin: ExpiringRevisionPin,
 ): Promise<void> {
   const { store } = pin;
   const { call } = stream;
-  const header = headers.encodeHeaderField(store.revision);
+  const header = headerEncoder.encodeHeaderField(store.revision);
   const pace = store.newWorkBudget();
   const maxCount = countOnly ? 0 : limit > 0 ? limit : Infinity;
   let rest: KeyRange | null = range;
@@ -76,7 +76,7 @@ async function sendChunks(
   function* sendChunk(
     from: KeyRange,
     maxKeys: number,
-  ): Generator<number | DamagedValue | void, KeyRange | null, void> {
+  ): Generator<number | DamagedValueError | void, KeyRange | null, void> {
     const { ids, next } = yield* collectNextChunk(
       store,
       from,
@@ -108,19 +108,19 @@ async function sendChunks(
  * Streams a range that is sorted by a field other than the key. The whole range must be read and sorted before the
  * first chunk is sent. The order is ascending, as in Range.
  */
-async function sendSorted(
-  { queue, headers }: EtcdContext,
+async function sendRangeSortedByNonKeyField(
+  { queue, headerEncoder }: EtcdContext,
   stream: ServerStream,
   operation: RangeOperation,
-  pin: ClientPin,
+  pin: ExpiringRevisionPin,
 ): Promise<void> {
   const { store } = pin;
-  const header = headers.encodeHeaderField(store.revision);
+  const header = headerEncoder.encodeHeaderField(store.revision);
   const reading = readRange(store, operation, store.revision, store.newWorkBudget());
   const result = await runStepsOnQueue(queue, stream.call, reading, pin);
   const { versions } = result;
   let end = 0;
-  function* sendChunk(maxKeys: number): Generator<number | DamagedValue | void, boolean, void> {
+  function* sendChunk(maxKeys: number): Generator<number | DamagedValueError | void, boolean, void> {
     const start = end;
     for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
       const { key, valueLength } = versions.at(end);
@@ -150,14 +150,14 @@ async function sendSorted(
 function* sendChunkResponse(
   { call }: ServerStream,
   header: Buffer | null,
-  pin: ClientPin,
+  pin: ExpiringRevisionPin,
   chunk: RangeResult,
-): Generator<number | DamagedValue | void, void, void> {
+): Generator<number | DamagedValueError | void, void, void> {
   const response = yield* buildResponseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newWorkBudget());
   call.sendChunked(
     guardedByPin(
       wrapInProtobufField(
-        RANGE_STREAM_RESPONSE.range_response,
+        RANGE_STREAM_RESPONSE_FIELDS.range_response,
         "chunks" in response ? response : singleChunkMessage(response),
       ),
       pin,

@@ -2,7 +2,7 @@
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
-import { RANGE_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
+import { RANGE_REQUEST_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
@@ -15,7 +15,7 @@ const READ_REVISION_FIELD = 1000;
 export function rangeRequestAtRevision(request: Buffer, revision: Revision): Buffer {
   if (decodeWithinLimits(request, decodeRange).revision > 0) return request;
   // Appending overrides the revision, because protobuf uses the last occurrence of a field.
-  return Buffer.concat([request, encodeMessage([[RANGE_REQUEST.revision, revision]])]);
+  return Buffer.concat([request, encodeMessage([[RANGE_REQUEST_FIELDS.revision, revision]])]);
 }
 
 export function txnRequestAtRevision(request: Buffer, revision: Revision): Buffer {

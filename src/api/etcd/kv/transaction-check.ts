@@ -14,7 +14,7 @@ import {
  * Returns how many of a transaction's range scans may cover the same key. Scans are limited because they block later
  * writes, and are repeated when the log is replayed. Only nested transactions can exceed the limit.
  */
-export function maxScansPerKey({ maxOperations }: RequestLimits): number {
+export function maxOverlappingScans({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
 }
 
@@ -27,16 +27,17 @@ export function checkOpCountAndDuplicateKeys(
     throw etcdError("too many operations in txn request");
   }
   if (isTriviallyConflictFree(success) && isTriviallyConflictFree(failure)) return;
-  const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
-  const rankOf: KeyRanker = (key) => binarySearchFirst(0, keys.length, (at) => (keys[at] ?? "") >= key);
-  conflictFreeWriteSet(success, rankOf);
-  conflictFreeWriteSet(failure, rankOf);
+  const keys = [...success, ...failure].flatMap(keysPutBy).toSorted();
+  const rankOf: SortedKeyIndexLookup = (key) =>
+    binarySearchFirst(0, keys.length, (at) => (keys[at] ?? "") >= key);
+  writeSetOrThrowOnConflict(success, rankOf);
+  writeSetOrThrowOnConflict(failure, rankOf);
 }
 
 /** Throws GrpcError if more than `maxScans` of the ranges that a transaction scans overlap at one key. */
-export function checkScansPerKey(
+export function checkOverlappingScanLimit(
   transaction: TxnOperation,
-  maxScans: number = maxScansPerKey(DEFAULT_REQUEST_LIMITS),
+  maxScans: number = maxOverlappingScans(DEFAULT_REQUEST_LIMITS),
 ): void {
   const { compare, success, failure } = transaction;
   const hasNoInner = !success.some(isTransaction) && !failure.some(isTransaction);
@@ -108,9 +109,9 @@ function countOperations(operations: readonly KvOperation[]): number {
   return count;
 }
 
-function putKeysOf(operation: KvOperation): readonly ByteString[] {
+function keysPutBy(operation: KvOperation): readonly ByteString[] {
   if (operation.kind === "transaction")
-    return [...operation.success, ...operation.failure].flatMap(putKeysOf);
+    return [...operation.success, ...operation.failure].flatMap(keysPutBy);
   return operation.kind === "put" ? [operation.key] : [];
 }
 
@@ -118,9 +119,9 @@ function putKeysOf(operation: KvOperation): readonly ByteString[] {
  * Returns a key's rank, which is its position among the sorted keys that the transaction puts. Ranks are quicker to
  * compare than long keys.
  */
-type KeyRanker = (key: ByteString) => number;
+type SortedKeyIndexLookup = (key: ByteString) => number;
 
-interface KeyRankRange {
+interface SortedKeyIndexRange {
   readonly start: number;
   readonly end: number;
 }
@@ -130,60 +131,75 @@ interface WriteSet {
    * The keys that these operations put. Each key is stored as its rank: its index in the sorted list of all keys that
    * the transaction puts. The ranks are ascending and unique.
    */
-  readonly putKeyRanks: readonly number[];
-  readonly deletedRankRanges: readonly KeyRankRange[];
+  readonly indexesOfPutKeys: readonly number[];
+  readonly deletedKeyIndexRanges: readonly SortedKeyIndexRange[];
 }
 
 /**
  * Returns the keys that the operations put and delete. Throws GrpcError if one operation puts a key that another one
  * puts or deletes.
  */
-function conflictFreeWriteSet(operations: readonly KvOperation[], rankOf: KeyRanker): WriteSet {
+function writeSetOrThrowOnConflict(
+  operations: readonly KvOperation[],
+  rankOf: SortedKeyIndexLookup,
+): WriteSet {
   const all = operations.map((operation) => operationWriteSet(operation, rankOf));
   const putBy = new Map<number, WriteSet>();
   for (const changes of all) {
-    for (const rank of changes.putKeyRanks) {
+    for (const rank of changes.indexesOfPutKeys) {
       if ((putBy.get(rank) ?? changes) !== changes) throw etcdError("duplicate key given in txn request");
       putBy.set(rank, changes);
     }
   }
   const puts = [...putBy.keys()].toSorted((a, b) => a - b);
-  for (const { putKeyRanks: own, deletedRankRanges } of all) {
-    if (deletedRankRanges.some((range) => countRanksInRange(puts, range) > countRanksInRange(own, range))) {
+  for (const { indexesOfPutKeys: own, deletedKeyIndexRanges } of all) {
+    if (
+      deletedKeyIndexRanges.some(
+        (range) => countKeyIndexesInRange(puts, range) > countKeyIndexesInRange(own, range),
+      )
+    ) {
       throw etcdError("duplicate key given in txn request");
     }
   }
-  return { putKeyRanks: puts, deletedRankRanges: all.flatMap(({ deletedRankRanges }) => deletedRankRanges) };
+  return {
+    indexesOfPutKeys: puts,
+    deletedKeyIndexRanges: all.flatMap(({ deletedKeyIndexRanges }) => deletedKeyIndexRanges),
+  };
 }
 
-function countRanksInRange(ranks: WriteSet["putKeyRanks"], { start, end }: KeyRankRange): number {
+function countKeyIndexesInRange(
+  ranks: WriteSet["indexesOfPutKeys"],
+  { start, end }: SortedKeyIndexRange,
+): number {
   const before = (limit: number): number =>
     binarySearchFirst(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
   return Math.max(0, before(end) - before(start));
 }
 
-function operationWriteSet(operation: KvOperation, rankOf: KeyRanker): WriteSet {
+function operationWriteSet(operation: KvOperation, rankOf: SortedKeyIndexLookup): WriteSet {
   switch (operation.kind) {
     case "put":
-      return { putKeyRanks: [rankOf(operation.key)], deletedRankRanges: [] };
+      return { indexesOfPutKeys: [rankOf(operation.key)], deletedKeyIndexRanges: [] };
     case "delete": {
       const { start, end } = operation.range;
       return {
-        putKeyRanks: [],
-        deletedRankRanges: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }],
+        indexesOfPutKeys: [],
+        deletedKeyIndexRanges: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }],
       };
     }
     case "range":
-      return { putKeyRanks: [], deletedRankRanges: [] };
+      return { indexesOfPutKeys: [], deletedKeyIndexRanges: [] };
     case "transaction": {
       // Only one branch runs, so both branches may modify the same key.
       const [success, failure] = [
-        conflictFreeWriteSet(operation.success, rankOf),
-        conflictFreeWriteSet(operation.failure, rankOf),
+        writeSetOrThrowOnConflict(operation.success, rankOf),
+        writeSetOrThrowOnConflict(operation.failure, rankOf),
       ];
       return {
-        putKeyRanks: [...new Set([...success.putKeyRanks, ...failure.putKeyRanks])].toSorted((a, b) => a - b),
-        deletedRankRanges: [...success.deletedRankRanges, ...failure.deletedRankRanges],
+        indexesOfPutKeys: [...new Set([...success.indexesOfPutKeys, ...failure.indexesOfPutKeys])].toSorted(
+          (a, b) => a - b,
+        ),
+        deletedKeyIndexRanges: [...success.deletedKeyIndexRanges, ...failure.deletedKeyIndexRanges],
       };
     }
     default:

@@ -2,20 +2,23 @@
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { requestResponseStream } from "../../../net/grpc/server/answering-method.ts";
+import { streamingMethodAnsweringInOrder } from "../../../net/grpc/server/answering-method.ts";
 import { MIN_VERSION_FOR_BATCHED_RENEWALS } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
-import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
+import {
+  LEASE_KEEP_ALIVE_REQUEST_FIELDS,
+  LEASE_KEEP_ALIVE_RESPONSE_FIELDS,
+} from "../../../engine/kv/txn/etcd-fields.ts";
 import {
   NO_PERMISSIONS_REQUIRED,
-  readPermissionsFor,
-  type RequiredPermissions,
+  permissionsNeededToRead,
+  type GetRequiredPermissions,
 } from "../../../auth/rights.ts";
 import { encodeFields, fieldDecoder, type EtcdMessages } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
-import type { LeaderRequestHandler, UrgentRequestHooks } from "../../../routing/forward-handler.ts";
+import type { AskLeaderHandler, HooksBeforeWaitingForApply } from "../../../routing/forward-handler.ts";
 import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalBatcher } from "./renewal-batcher.ts";
@@ -25,7 +28,10 @@ import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
-import { type RequiredPermission, permissionsOfLease } from "../../../engine/kv/auth/required-permissions.ts";
+import {
+  type RequiredPermission,
+  permissionsNeededForLease,
+} from "../../../engine/kv/auth/required-permissions.ts";
 
 /** A shorter TTL is raised to this minimum, so that the lease outlives a leader election. */
 const MIN_TTL_SECONDS = 2;
@@ -36,7 +42,7 @@ const MAX_TTL_SECONDS = 9_000_000_000;
  * commit an entry that clears the saved value. This reply means that the commit failed, usually because the leader has
  * stepped down.
  */
-const RETRY_RENEWAL_REPLY = Buffer.alloc(0);
+const REPLY_ASKING_TO_RETRY_RENEWAL = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
@@ -44,13 +50,13 @@ const writer = new MessageWriter();
 // These decoders return the first value if a field occurs twice. The leader must use that value, because a follower of
 // an older release checks permissions only for the first value, and forwards the request unchanged.
 const decodeRequestedLeaseId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
-const decodeWantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
+const decodeTimeToLiveKeysFlag = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
 export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   return [
     serveUnary(context, RPC.Lease.LeaseGrant, leaseGrantHandler(context)),
     serveUnary(context, RPC.Lease.LeaseRevoke, leaseRevokeHandler(context)),
-    [RPC.Lease.LeaseKeepAlive.path, keepAliveMethod(context)],
+    [RPC.Lease.LeaseKeepAlive.path, createKeepAliveMethod(context)],
     serveUnary(context, RPC.Lease.LeaseTimeToLive, timeToLiveHandler(context)),
     serveUnary(context, RPC.Lease.LeaseLeases, listLeasesHandler(context)),
   ];
@@ -73,18 +79,19 @@ function leaseRevokeHandler({ access }: EtcdContext): Handler<EtcdMessages["Leas
 
 function timeToLiveHandler({
   machine,
-  headers,
+  headerEncoder,
   access,
-  leaseExpiry,
+  leaseExpiryManager,
   queue,
 }: EtcdContext): Handler<EtcdMessages["LeaseTimeToLiveRequest"]> {
   const ask = access.registerLeaderHandler(RPC.Lease.LeaseTimeToLive.path, async (request) => {
     const id = decodeWithinLimits(request, decodeRequestedLeaseId);
     const lease = machine.store.leases.get(id);
-    const keys = lease !== null && decodeWithinLimits(request, decodeWantsKeys) ? [...lease.keys] : [];
+    const keys =
+      lease !== null && decodeWithinLimits(request, decodeTimeToLiveKeysFlag) ? [...lease.keys] : [];
     const times = encodeFields("LeaseTimeToLiveResponse", {
       ID: id,
-      TTL: lease === null ? -1 : leaseExpiry.remainingSeconds(id),
+      TTL: lease === null ? -1 : leaseExpiryManager.remainingSeconds(id),
       grantedTTL: lease?.ttlSeconds ?? 0,
     });
     if (keys.length === 0) return times;
@@ -101,28 +108,28 @@ function timeToLiveHandler({
   return async (request, call) => {
     const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<RequiredPermission> =>
-      hasKeys ? readPermissionsFor(machine.store.leases.get(id)?.keys ?? []) : [];
+      hasKeys ? permissionsNeededToRead(machine.store.leases.get(id)?.keys ?? []) : [];
     // Encode the request again instead of forwarding the client's bytes, which could contain the lease id field twice.
     // The leader might then answer for a different lease than the one whose permissions this member checks.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
-    return Buffer.concat([headers.encodeHeaderField(machine.revision), fields]);
+    return Buffer.concat([headerEncoder.encodeHeaderField(machine.revision), fields]);
   };
 }
 
 /** Returns the LeaseLeases handler. As in etcd, it reads local state and needs no quorum. */
-function listLeasesHandler({ machine, headers, access, queue, rights }: EtcdContext): Handler {
+function listLeasesHandler({ machine, headerEncoder, access, queue, authorizer }: EtcdContext): Handler {
   return async (_, call) => {
     function* needs(): Generator<RequiredPermission> {
-      for (const { keys } of machine.store.leases.all()) yield* readPermissionsFor(keys);
+      for (const { keys } of machine.store.leases.all()) yield* permissionsNeededToRead(keys);
     }
-    if (rights.isAuthEnabled) await access.waitForRestartCatchUp(call);
+    if (authorizer.isAuthEnabled) await access.waitForRestartCatchUp(call);
     // The caller needs read permission for the keys of all leases. A partly applied log entry may have detached keys
     // from their leases, and the check would miss those keys. A linearizable read waits until the entry is fully
     // applied.
-    await (rights.isAuthEnabled && machine.isApplying
+    await (authorizer.isAuthEnabled && machine.isApplying
       ? access.prepareLinearizableRead(call, needs)
       : access.prepareSerializableRead(call, needs));
-    const header = headers.encodeHeaderField(machine.revision);
+    const header = headerEncoder.encodeHeaderField(machine.revision);
     const all = machine.store.leases;
     const steps = encodeItemsInSteps(all.all(), all.size, (some) =>
       encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
@@ -154,66 +161,69 @@ function* encodeItemsInSteps<T>(
  * renewals to the leader in batches. A batch is one protobuf message that repeats the ID field of
  * LeaseKeepAliveRequest. The leader replies with the ID and TTL of each lease, in the same order.
  */
-function keepAliveMethod(context: EtcdContext): Method {
-  const { access, machine, headers, leaseExpiry, rights } = context;
-  const answer: LeaderRequestHandler = (leaderRequest) => {
+function createKeepAliveMethod(context: EtcdContext): Method {
+  const { access, machine, headerEncoder, leaseExpiryManager, authorizer } = context;
+  const answer: AskLeaderHandler = (leaderRequest) => {
     requireNotStandby(context);
     const ids = decodeWithinLimits(leaderRequest, decodeKeepAliveIds);
     const ttlResets: Promise<boolean>[] = [];
     const times = ids.map((id) => {
-      const seconds = leaseExpiry.renew(id);
-      const ttlReset = seconds > 0 ? leaseExpiry.clearSavedTtl(id) : null;
+      const seconds = leaseExpiryManager.renew(id);
+      const ttlReset = seconds > 0 ? leaseExpiryManager.clearSavedTtl(id) : null;
       if (ttlReset !== null) ttlResets.push(ttlReset);
       return seconds;
     });
     writer.clear();
     for (let at = ids.length - 1; at >= 0; at--)
-      writeRenewal(writer, ids[at] as LeaseId, times[at] as number);
+      writeKeepAliveResponseFields(writer, ids[at] as LeaseId, times[at] as number);
     const fields = writer.toBuffer(0);
     if (ttlResets.length === 0) return fields;
-    return Promise.all(ttlResets).then((areDone) => (areDone.includes(false) ? RETRY_RENEWAL_REPLY : fields));
+    return Promise.all(ttlResets).then((areDone) =>
+      areDone.includes(false) ? REPLY_ASKING_TO_RETRY_RENEWAL : fields,
+    );
   };
   // Leases keep expiring while a long write is applied, so renewals must not wait for that write.
-  const urgency: UrgentRequestHooks = {
-    onRequestArrived: (leaderRequest) => leaseExpiry.renewProvisionally(tryDecodeLeaseIds(leaderRequest)),
-    mustWaitForApply: (leaderRequest) =>
-      !leaseExpiry.canRenewWithoutApplying(tryDecodeLeaseIds(leaderRequest)),
+  const urgency: HooksBeforeWaitingForApply = {
+    onRequestArrived: (leaderRequest) =>
+      leaseExpiryManager.renewBeforeLeadershipCheck(tryDecodeLeaseIds(leaderRequest)),
+    dependsOnUnappliedEntries: (leaderRequest) =>
+      !leaseExpiryManager.canRenewBeforeLogIsApplied(tryDecodeLeaseIds(leaderRequest)),
   };
   const ask = access.registerLeaderHandler(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
-  const needsOf = (ids: readonly LeaseId[]): RequiredPermissions =>
+  const needsOf = (ids: readonly LeaseId[]): GetRequiredPermissions =>
     function* () {
-      for (const id of ids) yield* permissionsOfLease(id, machine.store);
+      for (const id of ids) yield* permissionsNeededForLease(id, machine.store);
     };
   const renew = async (call: ServerCall, ids: readonly LeaseId[]): Promise<readonly number[]> => {
-    const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
+    const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST_FIELDS.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
-      // An empty reply is normally RETRY_RENEWAL_REPLY. The exception is lease id 0: protobuf omits zeros, so its
+      // An empty reply is normally REPLY_ASKING_TO_RETRY_RENEWAL. The exception is lease id 0: protobuf omits zeros, so its
       // request and its response are both empty.
       if (fields.length > 0 || leaderRequest.length === 0) return decodeTtls(new MessageCursor(fields));
     }
     throw etcdError("request timed out");
   };
   const batcher = new RenewalBatcher(context.clock);
-  return requestResponseStream((call, fail) => {
+  return streamingMethodAnsweringInOrder((call, fail) => {
     rejectOnLeaderLoss(context, call).catch(fail);
-    const renewOne = batcher.createStreamRenewer({
+    const renewOne = batcher.createRenewFunctionForStream({
       renew: (ids) => renew(call, ids),
       mayBatchRenewal: (id) =>
         machine.clusterInfo.version >= MIN_VERSION_FOR_BATCHED_RENEWALS &&
         machine.store.leases.has(id) &&
-        (!rights.isAuthEnabled || rights.allows(call, needsOf([id]))),
+        (!authorizer.isAuthEnabled || authorizer.allows(call, needsOf([id]))),
     });
     return (request) => {
       let id = NO_LEASE;
       try {
-        id = decodeWithinLimits(request, decodeKeepAliveId);
+        id = decodeWithinLimits(request, decodeKeepAliveLeaseId);
       } catch (error) {
         return Promise.reject(error as Error);
       }
       return renewOne(id, (seconds) => {
-        const response = headers.encodeResponseWithWriter(machine.revision, (out) =>
-          writeRenewal(out, id, seconds),
+        const response = headerEncoder.encodeResponseWithWriter(machine.revision, (out) =>
+          writeKeepAliveResponseFields(out, id, seconds),
         );
         context.finished?.reportStreamActivity("request", call, request.length, response.length, null);
         return response;
@@ -222,29 +232,30 @@ function keepAliveMethod(context: EtcdContext): Method {
   }, context.queue);
 }
 
-function writeRenewal(out: MessageWriter, id: LeaseId, seconds: number): void {
-  out.writeField(LEASE_KEEP_ALIVE_RESPONSE.TTL, seconds);
-  out.writeField(LEASE_KEEP_ALIVE_RESPONSE.ID, id);
+function writeKeepAliveResponseFields(out: MessageWriter, id: LeaseId, seconds: number): void {
+  out.writeField(LEASE_KEEP_ALIVE_RESPONSE_FIELDS.TTL, seconds);
+  out.writeField(LEASE_KEEP_ALIVE_RESPONSE_FIELDS.ID, id);
 }
 
 function decodeTtls(answer: MessageCursor): number[] {
   const times: number[] = [];
   for (let tag = answer.nextTag(); tag !== null; tag = answer.nextTag()) {
-    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.ID)) times.push(0);
-    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.TTL)) times[times.length - 1] = answer.readInteger();
+    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE_FIELDS.ID)) times.push(0);
+    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE_FIELDS.TTL))
+      times[times.length - 1] = answer.readInteger();
     else answer.skip(tag & 7);
   }
   return times;
 }
 
 /** Decodes a LeaseKeepAliveRequest. */
-function decodeKeepAliveId(cursor: MessageCursor): LeaseId {
-  return cursor.seekToTag(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID)) ? cursor.readBigInt() : NO_LEASE;
+function decodeKeepAliveLeaseId(cursor: MessageCursor): LeaseId {
+  return cursor.seekToTag(integerTag(LEASE_KEEP_ALIVE_REQUEST_FIELDS.ID)) ? cursor.readBigInt() : NO_LEASE;
 }
 
 function decodeKeepAliveIds(cursor: MessageCursor): LeaseId[] {
   const ids: LeaseId[] = [];
-  while (cursor.seekToTag(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID))) ids.push(cursor.readBigInt());
+  while (cursor.seekToTag(integerTag(LEASE_KEEP_ALIVE_REQUEST_FIELDS.ID))) ids.push(cursor.readBigInt());
   return ids;
 }
 

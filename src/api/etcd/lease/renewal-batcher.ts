@@ -15,9 +15,9 @@ import { pause, type Clock } from "../../../base/clock.ts";
 const BATCH_INTERVAL_MS = 25;
 
 /** If a renewal arrives this soon after the previous response, the client is probably waiting for it, so it is not batched. */
-const SEQUENTIAL_RENEWAL_GAP_MS = 100;
+const MAX_SEQUENTIAL_RENEWAL_GAP_MS = 100;
 
-export interface Renewer {
+export interface LeaseRenewer {
   /** Resolves to the new TTL of each lease, in seconds. */
   renew(ids: readonly LeaseId[]): Promise<readonly number[]>;
   /**
@@ -45,10 +45,10 @@ export class RenewalBatcher {
    * Returns the function that renews leases for one stream. After a renewal, that function calls `answer` with the
    * lease's new TTL, and resolves to the value that `answer` returns.
    */
-  createStreamRenewer({
+  createRenewFunctionForStream({
     renew,
     mayBatchRenewal,
-  }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
+  }: LeaseRenewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
     const clock = this.#clock;
     let inFlight = 0;
     let hasOverlapped = false;
@@ -70,7 +70,7 @@ export class RenewalBatcher {
       const at = leaderRequest === null ? 0 : leaderRequest.ids.push(id) - 1;
       return (leaderRequest?.ttlSeconds ?? renew([id])).then((times) => {
         inFlight -= 1;
-        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + SEQUENTIAL_RENEWAL_GAP_MS;
+        if (!hasOverlapped) chainedUntilMs = clock.nowMs() + MAX_SEQUENTIAL_RENEWAL_GAP_MS;
         return answer(times[at] ?? 0);
       });
     };

@@ -1,11 +1,11 @@
 /** etcd's Election service. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
-import type { LiveVersion, Revision } from "../../../engine/kv/key-version.ts";
+import { singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
+import type { KeyVersionWithValue, Revision } from "../../../engine/kv/key-version.ts";
 import { encodeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
@@ -19,26 +19,26 @@ import { damageToGrpcError } from "../damaged-value.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import {
-  findLowestRanked,
+  findBestKeyByCreateRevision,
   buildDequeueTxn,
-  waitUntilFirstInQueue,
-  commitQueueTransaction,
+  joinLockQueueAndWaitUntilFirst,
+  commitLockQueueTransaction,
   serveBlocking,
 } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
-import { waiterKeyRange } from "../../../net/requests/etcd-requests.ts";
+import { keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
 export function electionService(context: EtcdContext): readonly ServedMethod[] {
-  const { headers, machine } = context;
+  const { headerEncoder, machine } = context;
 
   const campaign = serveBlocking(context, RPC.Election.Campaign, async ({ name, lease, value }, stream) => {
-    const place = await waitUntilFirstInQueue(context, stream, name, lease, value);
+    const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, value);
     if (place === null) throw electionError("verdict", "session is expired");
     const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
-    return headers.encodeResponse(place.enqueuedAtRevision, "CampaignResponse", { leader });
+    return headerEncoder.encodeResponse(place.enqueuedAtRevision, "CampaignResponse", { leader });
   });
 
   const proclaim = serveUnary(
@@ -46,51 +46,53 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
     RPC.Election.Proclaim,
     async ({ key, rev: revision, lease, value }, call) => {
       const isLeader = {
-        range: singleKey(key),
+        range: singleKeyRange(key),
         field: "createRevision",
         relation: "equal",
         operand: revision,
       } as const;
       const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
       const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
-      const response = await commitQueueTransaction(context, call, transaction);
+      const response = await commitLockQueueTransaction(context, call, transaction);
       if (!decodeWithinLimits(response, fieldDecoder("TxnResponse", "succeeded")))
         throw electionError("verdict", "not leader");
-      return headers.encodeHeaderField(encodedResponseRevision(response));
+      return headerEncoder.encodeHeaderField(encodedResponseRevision(response));
     },
   );
 
   const resign = serveUnary(context, RPC.Election.Resign, async ({ key, rev: revision }, call) => {
-    return headers.encodeHeaderField(
-      encodedResponseRevision(await commitQueueTransaction(context, call, buildDequeueTxn(key, revision))),
+    return headerEncoder.encodeHeaderField(
+      encodedResponseRevision(
+        await commitLockQueueTransaction(context, call, buildDequeueTxn(key, revision)),
+      ),
     );
   });
 
   const leader = serveUnary(context, RPC.Election.Leader, async (name, call) => {
     requireNotStandby(context);
-    const range = waiterKeyRange(name);
+    const range = keyRangeOfLockOrElection(name);
     const { store, revision } = machine;
     const found = await runStepsOnQueue(context.queue, call, electionLeaderAt(store, range, revision));
     if (found === null) throw electionError("other", "no leader");
-    return Buffer.concat([headers.encodeHeaderField(revision), found.encodedKvField]);
+    return Buffer.concat([headerEncoder.encodeHeaderField(revision), found.encodedKvField]);
   });
 
-  return [campaign, proclaim, leader, observeMethod(context), resign];
+  return [campaign, proclaim, leader, createObserveMethod(context), resign];
 }
 
 /** Returns the Observe method, which streams each new election leader and each value that the leader proclaims. */
-function observeMethod(context: EtcdContext): ServedMethod {
-  const { rights } = context;
+function createObserveMethod(context: EtcdContext): ServedMethod {
+  const { authorizer } = context;
   return serveStream(context, RPC.Election.Observe, async (name, stream) => {
-    const range = waiterKeyRange(name);
+    const range = keyRangeOfLockOrElection(name);
     const needs = (): readonly RequiredPermission[] => [{ access: "read", range }];
     await context.access.prepareLinearizableRead(stream.call, needs);
     requireNotStandby(context);
-    const holder = rights.check(stream.call, needs);
+    const holder = authorizer.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();
     const observer = new ElectionObserver(context, stream, range);
-    const forget = rights.onPermissionsChanged(() => {
-      const refusal = rights.permissionErrorFor(holder, needs);
+    const forget = authorizer.onPermissionsChanged(() => {
+      const refusal = authorizer.permissionErrorFor(holder, needs);
       if (refusal === null) return;
       // Close synchronously, or changes applied in the same turn would still reach the now unauthorised client.
       observer.close();
@@ -125,11 +127,15 @@ class ElectionObserver implements WatchReceiver {
 
   /** Sends the current election leader, then watches for changes. */
   start(): void {
-    const { hub } = this.#context;
-    const { store } = hub;
-    this.#runPinnedSteps(store, store.revision, this.#sendLeader(store, store.revision));
+    const { watchHub } = this.#context;
+    const { store } = watchHub;
+    this.#runStepsWithRevisionPinned(
+      store,
+      store.revision,
+      this.#sendElectionLeaderIfChanged(store, store.revision),
+    );
     if (this.#isClosed) return;
-    this.#watch = new RangeWatch(hub, this.#range, store.revision + 1, this);
+    this.#watch = new RangeWatch(watchHub, this.#range, store.revision + 1, this);
     this.#watch.start();
   }
 
@@ -152,8 +158,8 @@ class ElectionObserver implements WatchReceiver {
       );
   }
 
-  send(changes: ChangeList): void {
-    this.#runPinnedSteps(changes.store, changes.firstRevision, this.#sendLeaderChanges(changes));
+  sendToClient(changes: ChangeList): void {
+    this.#runStepsWithRevisionPinned(changes.store, changes.firstRevision, this.#sendLeaderChanges(changes));
   }
 
   onCaughtUp(): void {}
@@ -167,7 +173,7 @@ class ElectionObserver implements WatchReceiver {
    * Runs the first step of `work` at once, which usually completes it. Further steps run in later turns with `revision`
    * pinned.
    */
-  #runPinnedSteps(store: StoreReader, revision: Revision, work: Steps<void>): void {
+  #runStepsWithRevisionPinned(store: StoreReader, revision: Revision, work: Steps<void>): void {
     const steps = this.#failCallOnError(work);
     if (steps.next().done === true) return;
     const unpin = store.pin(revision);
@@ -185,7 +191,7 @@ class ElectionObserver implements WatchReceiver {
     try {
       yield* steps;
     } catch (error) {
-      if (!(error instanceof DamagedValue || error instanceof GrpcError)) throw error;
+      if (!(error instanceof DamagedValueError || error instanceof GrpcError)) throw error;
       this.close();
       this.#stream.call.fail(error instanceof GrpcError ? error : damageToGrpcError(error));
     }
@@ -203,19 +209,21 @@ class ElectionObserver implements WatchReceiver {
       if (this.#isClosed) return;
       if (modRevision > told && (this.#leader === null || key === this.#leader.key)) {
         told = modRevision;
-        yield* this.#sendLeader(store, modRevision);
-        if (pace.spend(pace.keysPerStep / 4)) yield;
-      } else if (pace.spend(1)) yield;
+        yield* this.#sendElectionLeaderIfChanged(store, modRevision);
+        if (pace.chargeAndCheckExhausted(pace.keysPerStep / 4)) yield;
+      } else if (pace.chargeAndCheckExhausted(1)) yield;
     }
   }
 
-  *#sendLeader(store: StoreReader, revision: Revision): Steps<void> {
+  *#sendElectionLeaderIfChanged(store: StoreReader, revision: Revision): Steps<void> {
     const [known, leader] = [this.#leader, yield* electionLeaderAt(store, this.#range, revision)];
     this.#leader = leader;
     if (leader === null || this.#isClosed) return;
     if (leader.key === known?.key && leader.modRevision === known.modRevision) return;
     this.#stream.call.send(
-      frameMessage(Buffer.concat([this.#context.headers.encodeHeaderField(revision), leader.encodedKvField])),
+      frameMessage(
+        Buffer.concat([this.#context.headerEncoder.encodeHeaderField(revision), leader.encodedKvField]),
+      ),
     );
   }
 }
@@ -233,10 +241,16 @@ function electionLeaderAt(
   range: KeyRange,
   revision: Revision,
 ): Steps<ElectionLeader | null> {
-  return findLowestRanked(store, range, revision, (createRevision) => createRevision, toElectionLeader);
+  return findBestKeyByCreateRevision(
+    store,
+    range,
+    revision,
+    (createRevision) => createRevision,
+    toElectionLeader,
+  );
 }
 
-function toElectionLeader(version: LiveVersion): ElectionLeader {
+function toElectionLeader(version: KeyVersionWithValue): ElectionLeader {
   return {
     key: version.key,
     modRevision: version.modRevision,

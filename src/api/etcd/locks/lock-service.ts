@@ -3,17 +3,17 @@ import { STATUS } from "../../../net/grpc/status.ts";
 import { grpcErrorWithReason, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { encodedResponseRevision } from "../header.ts";
 import type { EtcdContext } from "../context.ts";
-import { waitUntilFirstInQueue, commitQueueTransaction, serveBlocking } from "./queue.ts";
+import { joinLockQueueAndWaitUntilFirst, commitLockQueueTransaction, serveBlocking } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { singleKeyDeleteOperation } from "../../../net/requests/request-format.ts";
 
 export function lockService(context: EtcdContext): readonly ServedMethod[] {
-  const { headers, machine } = context;
+  const { headerEncoder, machine } = context;
   const lock = serveBlocking(context, RPC.Lock.Lock, async ({ name, lease }, stream) => {
-    const place = await waitUntilFirstInQueue(context, stream, name, lease, "");
+    const place = await joinLockQueueAndWaitUntilFirst(context, stream, name, lease, "");
     if (place === null) throw grpcErrorWithReason("verdict", STATUS.unknown, "mutex: session is expired");
-    return headers.encodeResponse(machine.revision, "LockResponse", { key: place.key });
+    return headerEncoder.encodeResponse(machine.revision, "LockResponse", { key: place.key });
   });
   const unlock = serveUnary(context, RPC.Lock.Unlock, async (key, call) => {
     if (key === "") throw etcdError("key is not provided");
@@ -24,8 +24,8 @@ export function lockService(context: EtcdContext): readonly ServedMethod[] {
       success: [singleKeyDeleteOperation(key)],
       failure: [],
     } as const;
-    return headers.encodeHeaderField(
-      encodedResponseRevision(await commitQueueTransaction(context, call, removal)),
+    return headerEncoder.encodeHeaderField(
+      encodedResponseRevision(await commitLockQueueTransaction(context, call, removal)),
     );
   });
   return [lock, unlock];

@@ -10,14 +10,19 @@ import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import { singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
+import {
+  NO_LEASE,
+  type LeaseId,
+  type KeyVersionWithValue,
+  type Revision,
+} from "../../../engine/kv/key-version.ts";
 import { retryAfterRepair } from "../../../engine/kv/damaged-values.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
-import type { HubWatch } from "../../../engine/watch/watch-hub.ts";
+import type { WatchSubscriber } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { ROUTED_CALL_HEADER } from "../../../routing/call-ids.ts";
 import type { StoreCaller } from "../store-access.ts";
@@ -30,7 +35,7 @@ import type { EtcdContext } from "../context.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import type { MethodDeclaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
-import { waiterKeyForLease, waiterKeyRange } from "../../../net/requests/etcd-requests.ts";
+import { waiterKeyForLease, keyRangeOfLockOrElection } from "../../../net/requests/etcd-requests.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { RETRY_IDS_HEADER } from "../../../net/wire/client-call.ts";
 
@@ -40,7 +45,7 @@ export const DEFAULT_LOCK_TTL_SECONDS = 60;
  * A frontend sends this metadata to promise that it will retry the call if the connection is lost. The member then
  * keeps the client's place in the queue.
  */
-export const WILL_RETRY_HEADER = "raftkv-calls-again";
+export const FRONTEND_WILL_RETRY_HEADER = "raftkv-calls-again";
 
 /** The caller for operations that the server performs on its own behalf. */
 const INTERNAL_CALLER: StoreCaller = {
@@ -54,7 +59,7 @@ const INTERNAL_CALLER: StoreCaller = {
  * Returns the caller to use for writes to the queue: the stream's client, but without a deadline. A write that timed
  * out could still commit, and leave a key that blocks the queue.
  */
-function callerForQueueWrites({ call }: ServerStream): StoreCaller {
+function callerForLockQueueWrites({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids. One Lock or Campaign call makes several writes, and with the same ids the later writes
   // would be dropped as retries.
@@ -87,20 +92,20 @@ export function serveBlocking<Request>(
  * Adds the client's key to the queue, and resolves when that key is first. Resolves to null if the key disappears, for
  * example because its lease has ended. If the call is cancelled, the key is deleted. Rejects with GrpcError.
  */
-export async function waitUntilFirstInQueue(
+export async function joinLockQueueAndWaitUntilFirst(
   context: EtcdContext,
   stream: ServerStream,
   name: ByteString,
   givenLease: LeaseId,
   value: ByteString,
 ): Promise<LockQueueEntry | null> {
-  const { machine, access, rights } = context;
-  const caller = callerForQueueWrites(stream);
-  const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: rights.authorOf(caller) };
+  const { machine, access, authorizer } = context;
+  const caller = callerForLockQueueWrites(stream);
+  const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: authorizer.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await grantDefaultLockLease(context, caller) : givenLease;
   const key = waiterKeyForLease(name, lease);
   const enteredRevision = encodedResponseRevision(
-    await commitQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)),
+    await commitLockQueueTransaction(context, caller, buildEnqueueTxn(key, value, lease)),
   );
   let createRevision: Revision | undefined;
   for (;;) {
@@ -111,22 +116,22 @@ export async function waitUntilFirstInQueue(
     if (createRevision === undefined || present !== createRevision) return null;
     if (stream.signal.aborted) {
       if (!frontendWillRetry(stream))
-        await commitQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
+        await commitLockQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
     const before = await runStepsOnQueue(
       context.queue,
       null,
-      findPredecessor(machine.store, waiterKeyRange(name), createRevision),
+      findPredecessor(machine.store, keyRangeOfLockOrElection(name), createRevision),
     );
     // The queue may have changed while it was read.
     if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
     if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
     if (before === null) {
       try {
-        rights.check(caller, () => [{ access: "write", range: singleKey(key) }]);
+        authorizer.check(caller, () => [{ access: "write", range: singleKeyRange(key) }]);
       } catch (error) {
-        await commitQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
+        await commitLockQueueTransaction(context, forCaller, buildDequeueTxn(key, createRevision));
         throw error;
       }
       return { key, createRevision, lease, enqueuedAtRevision: enteredRevision };
@@ -140,13 +145,13 @@ export async function waitUntilFirstInQueue(
  * waiting for the lock.
  */
 function frontendWillRetry({ call }: ServerStream): boolean {
-  return call.isConnectionLost && call.header(WILL_RETRY_HEADER) !== null;
+  return call.isConnectionLost && call.header(FRONTEND_WILL_RETRY_HEADER) !== null;
 }
 
 /** Returns the transaction that creates the client's queue key, or updates its value if the key exists. */
 function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
   const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
-  const range = singleKey(key);
+  const range = singleKeyRange(key);
   const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
   const isOther = { range, field: "value", relation: "notEqual", operand: value } as const;
   const change = { kind: "transaction", compare: [isOther], success: [put], failure: [] } as const;
@@ -155,7 +160,7 @@ function buildEnqueueTxn(key: ByteString, value: ByteString, lease: LeaseId): Tx
 
 /** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
 export function buildDequeueTxn(key: ByteString, createRevision: Revision): TxnOperation {
-  const range = singleKey(key);
+  const range = singleKeyRange(key);
   return {
     kind: "transaction",
     compare: [{ range, field: "createRevision", relation: "equal", operand: createRevision }],
@@ -171,7 +176,7 @@ function findPredecessor(
   before: Revision,
 ): Steps<Pick<LockQueueEntry, "key" | "createRevision"> | null> {
   const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
-  return findLowestRanked(store, range, store.revision, rank, ({ key, createRevision }) => ({
+  return findBestKeyByCreateRevision(store, range, store.revision, rank, ({ key, createRevision }) => ({
     key,
     createRevision,
   }));
@@ -182,12 +187,12 @@ function findPredecessor(
  * Infinity are skipped; returns null if no key remains. The first step pins `revision`, so the caller must run that
  * step before a compaction can occur.
  */
-export function* findLowestRanked<R>(
+export function* findBestKeyByCreateRevision<R>(
   store: StoreReader,
   range: KeyRange,
   revision: Revision,
   rankOf: (createRevision: Revision) => number,
-  read: (version: LiveVersion) => R,
+  read: (version: KeyVersionWithValue) => R,
 ): Steps<R | null> {
   const unpin = store.pin(revision);
   try {
@@ -197,14 +202,14 @@ export function* findLowestRanked<R>(
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;
     });
-    return lowest === Infinity ? null : yield* retryAfterRepair(() => read(store.liveVersion(first)));
+    return lowest === Infinity ? null : yield* retryAfterRepair(() => read(store.versionWithValue(first)));
   } finally {
     unpin();
   }
 }
 
 /** Commits a transaction on a lock's or election's queue, and resolves to the encoded TxnResponse. */
-export async function commitQueueTransaction(
+export async function commitLockQueueTransaction(
   { access }: EtcdContext,
   caller: StoreCaller,
   transaction: TxnOperation,
@@ -221,23 +226,23 @@ export async function commitQueueTransaction(
 
 /** Resolves when one of the keys changes, or the client gives up. */
 function waitForKeyChange(
-  { hub }: EtcdContext,
+  { watchHub }: EtcdContext,
   { signal }: ServerStream,
   keys: readonly ByteString[],
 ): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {
-      for (const watch of watches) hub.remove(watch);
+      for (const watch of watches) watchHub.remove(watch);
       signal.removeEventListener("abort", end);
       resolve();
     };
-    const watches = keys.map((key): HubWatch => ({
-      range: singleKey(key),
+    const watches = keys.map((key): WatchSubscriber => ({
+      range: singleKeyRange(key),
       onChanges: end,
       onFellBehind: end,
     }));
     signal.addEventListener("abort", end);
-    for (const watch of watches) hub.add(watch);
+    for (const watch of watches) watchHub.add(watch);
   });
 }
 

@@ -1,16 +1,16 @@
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
 import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
-import { YIELD_CHUNK, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
-import { awaitingRepairChunkOrThrow } from "../damaged-value.ts";
-import type { ResponseHeaders } from "../header.ts";
+import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
+import { pauseChunkIfRepairingElseThrow } from "../damaged-value.ts";
+import type { ResponseHeaderEncoder } from "../header.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import {
   encodeFieldsBeforeEvents,
-  eventBytes,
+  encodedEventByteLength,
   writeEvent,
   type CreateWatchRequest,
   type WatchId,
@@ -35,7 +35,7 @@ export class FilteredEvents {
   readonly #prevKvView: VersionView | null;
   readonly #maxChunkBytes: number;
   #remainingFilterSteps: Steps<void> | null;
-  #dataLossError: DamagedValue | null = null;
+  #dataLossError: DamagedValueError | null = null;
 
   constructor(
     changes: ChangeList,
@@ -44,7 +44,7 @@ export class FilteredEvents {
     newNumber: () => number,
   ) {
     this.#maxChunkBytes = chunkBytes;
-    this.#prevKvView = creation.wantsPrevKv ? changes.store.newView() : null;
+    this.#prevKvView = creation.wantsPrevKv ? changes.store.newKeyVersionView() : null;
     this.#remainingFilterSteps = this.#filterIntoChunks(changes, creation, newNumber);
   }
 
@@ -58,16 +58,16 @@ export class FilteredEvents {
   }
 
   /** The error for an event whose value is corrupt beyond repair, or null if none is known. */
-  get dataLossError(): DamagedValue | null {
-    return this.#dataLossError?.copySearchState === "lost" && !this.#dataLossError.isRepairOver
+  get dataLossError(): DamagedValueError | null {
+    return this.#dataLossError?.intactCopySearchState === "lost" && !this.#dataLossError.isRepairedOrCompacted
       ? this.#dataLossError
       : null;
   }
 
-  /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValue. */
+  /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValueError. */
   recordReadError(error: unknown): void {
-    if (!(error instanceof DamagedValue)) throw error;
-    if (error.copySearchState === "lost") this.#dataLossError = error;
+    if (!(error instanceof DamagedValueError)) throw error;
+    if (error.intactCopySearchState === "lost") this.#dataLossError = error;
   }
 
   /** Returns the version that a change replaced, if the watch wants it. The next call overwrites the result. */
@@ -86,12 +86,12 @@ export class FilteredEvents {
   ): Steps<void> {
     const pace = new WorkBudget(changes.store.stepKeys);
     let chunk: EventChunk | null = null;
-    const view = changes.store.newView();
+    const view = changes.store.newKeyVersionView();
     for (const id of changes.versionIds()) {
       const change = view.moveTo(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
         const formerId = this.#prevKvView === null ? null : changes.previousVersionId(change);
-        const bytes = eventBytes(change, this.#previousVersionView(formerId));
+        const bytes = encodedEventByteLength(change, this.#previousVersionView(formerId));
         try {
           changes.store.throwIfDamaged(id);
           if (formerId !== null) changes.store.throwIfDamaged(formerId);
@@ -110,7 +110,7 @@ export class FilteredEvents {
         chunk.bytes += bytes;
         this.bytes += bytes;
       }
-      if (pace.spend(1)) yield;
+      if (pace.chargeAndCheckExhausted(1)) yield;
     }
   }
 }
@@ -120,7 +120,7 @@ export class FilteredEvents {
  * about the same time share those chunks.
  */
 export class WatchResponseEncoder {
-  readonly #headers: ResponseHeaders;
+  readonly #headerEncoder: ResponseHeaderEncoder;
   readonly #maxFragmentBytes: number;
   #lastFilteredChanges: ChangeList | null = null;
   /** Caches the result of filtering `#lastFilteredChanges`, for each combination of watch options (`watchOptionsKey`). */
@@ -137,9 +137,9 @@ export class WatchResponseEncoder {
    * A response is split into fragments of at most `fragmentBytes`, if the client allows fragments. Events are encoded
    * in chunks of half that size. A single event is never split, so it can exceed both sizes.
    */
-  constructor(headers: ResponseHeaders, fragmentBytes: number) {
+  constructor(headers: ResponseHeaderEncoder, fragmentBytes: number) {
     this.#maxFragmentBytes = fragmentBytes;
-    this.#headers = headers;
+    this.#headerEncoder = headers;
   }
 
   /** Returns the events that pass a watch's filters. The result is cached, so `changes` must not be modified afterwards. */
@@ -160,7 +160,7 @@ export class WatchResponseEncoder {
     revision: Revision,
     mayBeSplit: boolean,
   ): readonly ChunkedMessage[] {
-    const header = this.#headers.encodeHeaderField(revision);
+    const header = this.#headerEncoder.encodeHeaderField(revision);
     const messages: ChunkedMessage[] = [];
     let [first, bytes] = [0, 0];
     // All chunks share one work budget. With a separate budget each, a series of small chunks might never yield, even
@@ -198,7 +198,7 @@ export class WatchResponseEncoder {
     pace: WorkBudget,
   ): Generator<Uint8Array, Buffer> {
     const out = new MessageWriter(bytes);
-    const view = changes.store.newView();
+    const view = changes.store.newKeyVersionView();
     const rest = [...changes.versionIds()];
     for (let id = rest.at(-1); id !== undefined; id = rest.at(-1)) {
       const change = view.moveTo(id);
@@ -209,9 +209,9 @@ export class WatchResponseEncoder {
       } catch (error) {
         out.truncateTo(before);
         selection.recordReadError(error);
-        yield awaitingRepairChunkOrThrow(error);
+        yield pauseChunkIfRepairingElseThrow(error);
       }
-      if (pace.shouldYield()) yield YIELD_CHUNK;
+      if (pace.shouldYield()) yield CHUNK_NOT_READY_YET;
     }
     const encoded = this.#cachedChunks;
     while (

@@ -1,11 +1,15 @@
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
-import type { ClientPin } from "../../../engine/watch/client-pin.ts";
+import type { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
-import { YIELD_CHUNK, type ChunkedMessage, type ServerCall } from "../../../net/grpc/server/server-call.ts";
+import {
+  CHUNK_NOT_READY_YET,
+  type ChunkedMessage,
+  type ServerCall,
+} from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { WatchResponseEncoder, FilteredEvents } from "./event-responses.ts";
 import type { StreamActivityReporter } from "../../load/finished-calls.ts";
@@ -24,7 +28,7 @@ const MAX_QUEUED_CHANGE_LISTS = 4;
 
 /** The gRPC stream that a watch belongs to, with the state shared by all watches on it. */
 export interface ParentWatchStream {
-  readonly hub: WatchHub;
+  readonly watchHub: WatchHub;
   readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
@@ -38,13 +42,13 @@ export interface ParentWatchStream {
 }
 
 /** One watch on a gRPC stream. It turns the changes in its range into responses. */
-export class StreamWatch implements WatchReceiver {
+export class WatchOnStream implements WatchReceiver {
   readonly #parentStream: ParentWatchStream;
   readonly #id: WatchId;
-  readonly #createRequest: CreateWatchRequest;
+  readonly #creationRequest: CreateWatchRequest;
   readonly #watch: RangeWatch;
   /** Whether events were sent since the last progress interval. */
-  #hasSentSinceProgress = false;
+  #hasSentEventsThisInterval = false;
   #queuedChangeListCount = 0;
   /** The number of events queued in the outbox. Reset when the watch closes. */
   #pendingEventCount = 0;
@@ -57,12 +61,12 @@ export class StreamWatch implements WatchReceiver {
   constructor(owner: ParentWatchStream, id: WatchId, creation: CreateWatchRequest) {
     this.#parentStream = owner;
     this.#id = id;
-    this.#createRequest = creation;
-    this.#watch = new RangeWatch(owner.hub, creation.range, creation.startRevision, this);
+    this.#creationRequest = creation;
+    this.#watch = new RangeWatch(owner.watchHub, creation.range, creation.startRevision, this);
   }
 
   get range(): KeyRange {
-    return this.#createRequest.range;
+    return this.#creationRequest.range;
   }
 
   /** Whether the watch is reading from history, because its client is slow or asked for a past revision. */
@@ -87,10 +91,10 @@ export class StreamWatch implements WatchReceiver {
    * Returns whether to send a periodic progress notification: the client asked for them, and got no event in the last
    * interval. Call it once per interval, because each call starts the next one.
    */
-  takeIsProgressDue(revision: Revision): boolean {
-    const isIdle = !this.#hasSentSinceProgress && this.isSyncedTo(revision);
-    this.#hasSentSinceProgress = false;
-    return isIdle && this.#createRequest.wantsProgress;
+  checkAndResetProgressDue(revision: Revision): boolean {
+    const isIdle = !this.#hasSentEventsThisInterval && this.isSyncedTo(revision);
+    this.#hasSentEventsThisInterval = false;
+    return isIdle && this.#creationRequest.wantsProgress;
   }
 
   get isDrained(): boolean {
@@ -108,10 +112,10 @@ export class StreamWatch implements WatchReceiver {
     this.#parentStream.onWatchCompacted(this.#id, compactedRevision);
   }
 
-  send(changes: ChangeList, revision: Revision): void {
-    const { hub, responseEncoder, outbox, call } = this.#parentStream;
-    const selection = responseEncoder.filterEvents(this.#createRequest, changes);
-    hub.metricCounts.events += changes.length;
+  sendToClient(changes: ChangeList, revision: Revision): void {
+    const { watchHub, responseEncoder, outbox, call } = this.#parentStream;
+    const selection = responseEncoder.filterEvents(this.#creationRequest, changes);
+    watchHub.metricCounts.events += changes.length;
     const first = changes.firstRevision;
     const isShort = changes.length < changes.store.stepKeys;
     if (outbox.isEmpty && call.isDrained && isShort && selection.runFilterStep()) {
@@ -119,10 +123,10 @@ export class StreamWatch implements WatchReceiver {
         selection,
         first,
         revision,
-        selection.bytes > MAX_EAGER_ENCODE_BYTES ? hub.pinChanges(first) : null,
+        selection.bytes > MAX_EAGER_ENCODE_BYTES ? watchHub.pinChanges(first) : null,
       );
     }
-    const pin = hub.pinChanges(first);
+    const pin = watchHub.pinChanges(first);
     this.#queuedChangeListCount += 1;
     const { length } = changes;
     this.#adjustPendingEventCount(length);
@@ -135,7 +139,7 @@ export class StreamWatch implements WatchReceiver {
 
   #adjustPendingEventCount(events: number): void {
     this.#pendingEventCount += events;
-    this.#parentStream.hub.metricCounts.pendingEvents += events;
+    this.#parentStream.watchHub.metricCounts.pendingEvents += events;
   }
 
   /** Sends or drops a queued change list. Returns false if it must be called again. */
@@ -143,7 +147,7 @@ export class StreamWatch implements WatchReceiver {
     selection: FilteredEvents,
     first: Revision,
     revision: Revision,
-    pin: ClientPin,
+    pin: ExpiringRevisionPin,
   ): boolean {
     if (this.#obsoleteChangeListCount === 0 && !pin.isHeld) {
       this.#obsoleteChangeListCount = this.#queuedChangeListCount;
@@ -163,15 +167,20 @@ export class StreamWatch implements WatchReceiver {
    * Sends the filtered events, and releases the pin once they are encoded. `pin` may be null only if the events are
    * small enough to encode at once.
    */
-  #sendEvents(selection: FilteredEvents, first: Revision, revision: Revision, pin: ClientPin | null): void {
+  #sendEvents(
+    selection: FilteredEvents,
+    first: Revision,
+    revision: Revision,
+    pin: ExpiringRevisionPin | null,
+  ): void {
     const { responseEncoder } = this.#parentStream;
     const messages = responseEncoder.buildResponses(
       selection,
       this.#id,
       revision,
-      this.#createRequest.allowsFragments,
+      this.#creationRequest.allowsFragments,
     );
-    this.#hasSentSinceProgress ||= messages.length > 0;
+    this.#hasSentEventsThisInterval ||= messages.length > 0;
     const byteLength = messages[0]?.byteLength ?? 0;
     if (messages.length > 0)
       this.#parentStream.finished?.reportStreamActivity(
@@ -197,9 +206,9 @@ export class StreamWatch implements WatchReceiver {
         selection,
         this.#id,
         revision,
-        this.#createRequest.allowsFragments,
+        this.#creationRequest.allowsFragments,
       );
-      this.#sendInChunks(again, pin ?? this.#parentStream.hub.pinChanges(first));
+      this.#sendInChunks(again, pin ?? this.#parentStream.watchHub.pinChanges(first));
     }
   }
 
@@ -210,7 +219,7 @@ export class StreamWatch implements WatchReceiver {
       for (const { byteLength, chunks } of messages) {
         const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
         for (const chunk of chunks) {
-          if (chunk === AWAITING_REPAIR_CHUNK || chunk === YIELD_CHUNK) return false;
+          if (chunk === AWAITING_REPAIR_CHUNK || chunk === CHUNK_NOT_READY_YET) return false;
           parts.push(chunk);
         }
         framed.push(Buffer.concat(parts));
@@ -224,7 +233,7 @@ export class StreamWatch implements WatchReceiver {
     return true;
   }
 
-  #sendInChunks(messages: readonly ChunkedMessage[], pin: ClientPin): void {
+  #sendInChunks(messages: readonly ChunkedMessage[], pin: ExpiringRevisionPin): void {
     for (const message of messages) {
       const long = guardedByPin(message, pin);
       this.#parentStream.call.sendChunked(

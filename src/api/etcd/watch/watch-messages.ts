@@ -4,16 +4,16 @@ import { encodeMessage, type Field, type MessageWriter } from "../../../base/pro
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { EncodableVersion } from "../../../engine/kv/store/store-reader.ts";
-import { keyValueFieldBytes, writeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
+import { keyValueFieldSize, writeKeyValueField } from "../../../engine/kv/txn/result-codec.ts";
 import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import {
-  EVENT,
-  WATCH_CANCEL_REQUEST,
-  WATCH_CREATE_REQUEST,
-  WATCH_REQUEST,
-  WATCH_RESPONSE,
+  EVENT_FIELDS,
+  WATCH_CANCEL_REQUEST_FIELDS,
+  WATCH_CREATE_REQUEST_FIELDS,
+  WATCH_REQUEST_FIELDS,
+  WATCH_RESPONSE_FIELDS,
 } from "../../../engine/kv/txn/etcd-fields.ts";
-import { requestCursor } from "../../../net/requests/request-cursor.ts";
+import { newRequestCursor } from "../../../net/requests/request-cursor.ts";
 
 /** A watch's id. Clients may choose any int64, so ids too large for a number are bigints. */
 export type WatchId = number | bigint;
@@ -43,12 +43,13 @@ const FILTER_NODELETE = 1;
  * "invalidArgument" if it is malformed.
  */
 export function decodeWatchRequest(bytes: Buffer): WatchRequest | null {
-  const cursor = requestCursor(bytes);
+  const cursor = newRequestCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WATCH_REQUEST.create_request)) return decodeCreateRequest(cursor.readMessage());
-    if (tag === bytesTag(WATCH_REQUEST.cancel_request))
+    if (tag === bytesTag(WATCH_REQUEST_FIELDS.create_request))
+      return decodeCreateRequest(cursor.readMessage());
+    if (tag === bytesTag(WATCH_REQUEST_FIELDS.cancel_request))
       return { kind: "cancel", watchId: decodeCancellation(cursor.readMessage()) };
-    if (tag === bytesTag(WATCH_REQUEST.progress_request)) return { kind: "progress" };
+    if (tag === bytesTag(WATCH_REQUEST_FIELDS.progress_request)) return { kind: "progress" };
     cursor.skip(tag & 7);
   }
   return null;
@@ -60,18 +61,21 @@ function decodeCreateRequest(cursor: MessageCursor): CreateWatchRequest {
   let [wantsProgress, wantsFormer, mayBeSplit] = [false, false, false];
   const filters = new Set<number>();
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(WATCH_CREATE_REQUEST.key)) key = cursor.readByteString();
-    else if (tag === bytesTag(WATCH_CREATE_REQUEST.range_end)) rangeEnd = cursor.readByteString();
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.start_revision)) startRevision = cursor.readInteger();
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.progress_notify))
+    if (tag === bytesTag(WATCH_CREATE_REQUEST_FIELDS.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(WATCH_CREATE_REQUEST_FIELDS.range_end)) rangeEnd = cursor.readByteString();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST_FIELDS.start_revision))
+      startRevision = cursor.readInteger();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST_FIELDS.progress_notify))
       wantsProgress = cursor.readInteger() !== 0;
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.filters)) filters.add(cursor.readInteger());
-    else if (tag === bytesTag(WATCH_CREATE_REQUEST.filters)) {
+    else if (tag === integerTag(WATCH_CREATE_REQUEST_FIELDS.filters)) filters.add(cursor.readInteger());
+    else if (tag === bytesTag(WATCH_CREATE_REQUEST_FIELDS.filters)) {
       for (const packed = cursor.readMessage(); packed.offset < packed.end;)
         filters.add(packed.readInteger());
-    } else if (tag === integerTag(WATCH_CREATE_REQUEST.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.watch_id)) watchId = cursor.readNumberOrBigInt();
-    else if (tag === integerTag(WATCH_CREATE_REQUEST.fragment)) mayBeSplit = cursor.readInteger() !== 0;
+    } else if (tag === integerTag(WATCH_CREATE_REQUEST_FIELDS.prev_kv))
+      wantsFormer = cursor.readInteger() !== 0;
+    else if (tag === integerTag(WATCH_CREATE_REQUEST_FIELDS.watch_id)) watchId = cursor.readNumberOrBigInt();
+    else if (tag === integerTag(WATCH_CREATE_REQUEST_FIELDS.fragment))
+      mayBeSplit = cursor.readInteger() !== 0;
     else cursor.skip(tag & 7);
   }
   return {
@@ -89,7 +93,7 @@ function decodeCreateRequest(cursor: MessageCursor): CreateWatchRequest {
 }
 
 function decodeCancellation(cursor: MessageCursor): WatchId {
-  return cursor.seekToTag(integerTag(WATCH_CANCEL_REQUEST.watch_id)) ? cursor.readNumberOrBigInt() : 0;
+  return cursor.seekToTag(integerTag(WATCH_CANCEL_REQUEST_FIELDS.watch_id)) ? cursor.readNumberOrBigInt() : 0;
 }
 
 export interface WatchControlResponse {
@@ -104,11 +108,11 @@ export interface WatchControlResponse {
 export function encodeWatchControlResponse(header: Buffer, notice: WatchControlResponse): Buffer {
   const { watchId, created = false, canceled = false, compactRevision = 0, cancelReason = "" } = notice;
   const fields: readonly Field[] = [
-    [WATCH_RESPONSE.watch_id, watchId],
-    [WATCH_RESPONSE.created, Number(created)],
-    [WATCH_RESPONSE.canceled, Number(canceled)],
-    [WATCH_RESPONSE.compact_revision, compactRevision],
-    [WATCH_RESPONSE.cancel_reason, cancelReason],
+    [WATCH_RESPONSE_FIELDS.watch_id, watchId],
+    [WATCH_RESPONSE_FIELDS.created, Number(created)],
+    [WATCH_RESPONSE_FIELDS.canceled, Number(canceled)],
+    [WATCH_RESPONSE_FIELDS.compact_revision, compactRevision],
+    [WATCH_RESPONSE_FIELDS.cancel_reason, cancelReason],
   ];
   return Buffer.concat([header, encodeMessage(fields)]);
 }
@@ -117,8 +121,8 @@ export function encodeWatchControlResponse(header: Buffer, notice: WatchControlR
 export function encodeFieldsBeforeEvents(header: Buffer, watchId: WatchId, isFragment: boolean): Buffer {
   if (watchId === 0 && !isFragment) return header;
   const fields: readonly Field[] = [
-    [WATCH_RESPONSE.watch_id, watchId],
-    [WATCH_RESPONSE.fragment, Number(isFragment)],
+    [WATCH_RESPONSE_FIELDS.watch_id, watchId],
+    [WATCH_RESPONSE_FIELDS.fragment, Number(isFragment)],
   ];
   return Buffer.concat([header, encodeMessage(fields)]);
 }
@@ -135,19 +139,19 @@ export function writeEvent(
   former: EncodableVersion | null,
 ): void {
   const before = out.byteLength;
-  if (former !== null && former.version !== 0) writeKeyValueField(out, EVENT.prev_kv, former);
+  if (former !== null && former.version !== 0) writeKeyValueField(out, EVENT_FIELDS.prev_kv, former);
   // A deletion has only its key and its revision: the other fields are 0, and are left out.
-  writeKeyValueField(out, EVENT.kv, change);
-  if (change.version === 0) out.writeField(EVENT.type, EVENT_TYPE_DELETE);
-  out.prependFieldHeader(WATCH_RESPONSE.events, before);
+  writeKeyValueField(out, EVENT_FIELDS.kv, change);
+  if (change.version === 0) out.writeField(EVENT_FIELDS.type, EVENT_TYPE_DELETE);
+  out.prependFieldHeader(WATCH_RESPONSE_FIELDS.events, before);
 }
 
 /** Returns how many bytes `writeEvent` writes. */
-export function eventBytes(change: EncodableVersion, former: EncodableVersion | null): number {
+export function encodedEventByteLength(change: EncodableVersion, former: EncodableVersion | null): number {
   const content =
-    keyValueFieldBytes(change) +
+    keyValueFieldSize(change) +
     (change.version === 0 ? 2 : 0) +
-    (former !== null && former.version !== 0 ? keyValueFieldBytes(former) : 0);
+    (former !== null && former.version !== 0 ? keyValueFieldSize(former) : 0);
   // One byte for the tag, plus the varint length, plus the content.
   return 1 + Math.ceil((32 - Math.clz32(content)) / 7) + content;
 }

@@ -1,6 +1,6 @@
-import type { ClientPin } from "../../../engine/watch/client-pin.ts";
+import type { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import type { Task, TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import type { Task, FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 
 /** A queued send. It returns false if it is unfinished, and must run again before later jobs. */
 type Job = () => boolean | void;
@@ -8,13 +8,13 @@ type Job = () => boolean | void;
 /** A watch stream's send queue. Jobs run in order as flow control allows, so a notification never overtakes earlier events. */
 export class WatchOutbox implements Task {
   readonly #stream: ServerStream;
-  readonly #queue: TurnQueue;
-  #jobs: { readonly job: Job; readonly pin: ClientPin | null }[] = [];
+  readonly #turnQueue: FairScheduler;
+  #jobs: { readonly job: Job; readonly pin: ExpiringRevisionPin | null }[] = [];
   #isClosed = false;
 
-  constructor(stream: ServerStream, queue: TurnQueue) {
+  constructor(stream: ServerStream, queue: FairScheduler) {
     this.#stream = stream;
-    this.#queue = queue;
+    this.#turnQueue = queue;
   }
 
   get isEmpty(): boolean {
@@ -22,7 +22,7 @@ export class WatchOutbox implements Task {
   }
 
   /** Queues a job. If the stream ends before the job is done, the outbox releases `pin`. */
-  add(job: Job, pin: ClientPin | null = null): void {
+  add(job: Job, pin: ExpiringRevisionPin | null = null): void {
     if (this.#isClosed) pin?.release();
     else if (this.#jobs.push({ job, pin }) === 1) this.#runWhenWritable();
   }
@@ -49,7 +49,7 @@ export class WatchOutbox implements Task {
 
   /** Runs jobs for about a millisecond. */
   run(): void {
-    const { clock } = this.#queue;
+    const { clock } = this.#turnQueue;
     const endMs = clock.nowMs() + 1;
     while (this.#jobs[0]?.job() !== false) {
       this.#jobs.shift();
@@ -61,7 +61,7 @@ export class WatchOutbox implements Task {
   #runWhenWritable(): void {
     // A rejection means that the client has disconnected. It can be ignored, because the outbox is then closed.
     this.#stream.waitUntilDrained().then(
-      () => this.#queue.add(this, this.#stream.call.connection),
+      () => this.#turnQueue.add(this, this.#stream.call.connection),
       () => {},
     );
   }

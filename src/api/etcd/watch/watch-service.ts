@@ -3,8 +3,8 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import { streamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Timer } from "../../../base/clock.ts";
@@ -12,11 +12,11 @@ import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { WatchResponseEncoder } from "./event-responses.ts";
-import type { ResponseHeaders } from "../header.ts";
-import { rejectOnLeaderLoss, type LeaderContext } from "../leader-requirement.ts";
+import type { ResponseHeaderEncoder } from "../header.ts";
+import { rejectOnLeaderLoss, type LeaderRequirementContext } from "../leader-requirement.ts";
 import type { StoreAccess } from "../store-access.ts";
-import type { OpenWatches, StreamActivityReporter } from "../../load/finished-calls.ts";
-import { StreamWatch, type ParentWatchStream } from "./stream-watch.ts";
+import type { OpenWatchesOfStream, StreamActivityReporter } from "../../load/finished-calls.ts";
+import { WatchOnStream, type ParentWatchStream } from "./stream-watch.ts";
 import {
   decodeWatchRequest,
   encodeWatchControlResponse,
@@ -27,17 +27,21 @@ import {
 import { WatchOutbox } from "./watch-outbox.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
-export interface WatchContext extends LeaderContext {
+export interface WatchContext extends LeaderRequirementContext {
   readonly access: Pick<StoreAccess, "prepareLinearizableRead" | "waitForRestartCatchUp">;
-  readonly rights: Pick<
+  readonly authorizer: Pick<
     Authorizer,
-    "check" | "permissionErrorFor" | "waitForLatestPermissions" | "onPermissionsChanged" | "isCatchingUp"
+    | "check"
+    | "permissionErrorFor"
+    | "waitForLatestPermissions"
+    | "onPermissionsChanged"
+    | "isMemberCatchingUp"
   >;
   readonly finished?: StreamActivityReporter | undefined;
-  readonly hub: WatchHub;
-  readonly headers: ResponseHeaders;
+  readonly watchHub: WatchHub;
+  readonly headerEncoder: ResponseHeaderEncoder;
   /** The queue that spreads the work of lagging watches over event loop turns, so that it does not delay heartbeats. */
-  readonly queue: TurnQueue;
+  readonly queue: FairScheduler;
   /** How often idle watches get a progress notification. Default: ten minutes. */
   readonly progressMs?: number | undefined;
 }
@@ -47,39 +51,39 @@ const PROGRESS_INTERVAL_MS = 10 * 60_000;
 /** The `watch_id` in a response that is not about a particular watch. */
 const INVALID_WATCH_ID = -1;
 
-export function watchMethod(context: WatchContext): Method {
-  const responses = new WatchResponseEncoder(context.headers, context.hub.maxBatchBytes);
-  return streaming(async (stream) => {
+export function createWatchMethod(context: WatchContext): Method {
+  const responses = new WatchResponseEncoder(context.headerEncoder, context.watchHub.maxBatchBytes);
+  return streamingMethod(async (stream) => {
     const watches = new WatchStream(context, responses, stream);
-    context.hub.metricCounts.streams += 1;
+    context.watchHub.metricCounts.streams += 1;
     try {
       await Promise.race([
         watches.serve(),
-        watches.failureResolvers.promise,
+        watches.deferredFailure.promise,
         rejectOnLeaderLoss(context, stream.call),
       ]);
     } finally {
-      context.hub.metricCounts.streams -= 1;
+      context.watchHub.metricCounts.streams -= 1;
       watches.close();
     }
   }, context.queue);
 }
 
 class WatchStream implements ParentWatchStream {
-  readonly hub: WatchHub;
+  readonly watchHub: WatchHub;
   readonly responseEncoder: WatchResponseEncoder;
   readonly call: ServerCall;
   readonly outbox: WatchOutbox;
   readonly finished: StreamActivityReporter | undefined;
-  readonly #openWatches: OpenWatches;
-  readonly failureResolvers = Promise.withResolvers<never>();
+  readonly #watchesForLoadReport: OpenWatchesOfStream;
+  readonly deferredFailure = Promise.withResolvers<never>();
   readonly #context: WatchContext;
   readonly #stream: ServerStream;
-  readonly #watches = new Map<WatchId, StreamWatch>();
+  readonly #watches = new Map<WatchId, WatchOnStream>();
   /** The lowest id that a watch may get if its client has chosen none. */
   #nextWatchId = 0;
   /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
-  #eventDropCount = 0;
+  #timesEventsWereDropped = 0;
   #progressTimer: Timer | null = null;
   /** The identity that created the latest watch. It is checked again when permissions change. */
   #authorizedCaller: AuthorizedCaller | null = null;
@@ -87,27 +91,27 @@ class WatchStream implements ParentWatchStream {
 
   constructor(context: WatchContext, responses: WatchResponseEncoder, stream: ServerStream) {
     this.#context = context;
-    this.hub = context.hub;
+    this.watchHub = context.watchHub;
     this.responseEncoder = responses;
     this.call = stream.call;
     this.outbox = new WatchOutbox(stream, context.queue);
     this.#stream = stream;
     this.finished = context.finished;
-    this.#openWatches = { call: stream.call, watches: this.#watches };
-    this.finished?.watchStreams.add(this.#openWatches);
-    this.#stopWatchingPermissions = context.rights.onPermissionsChanged(() =>
+    this.#watchesForLoadReport = { call: stream.call, watches: this.#watches };
+    this.finished?.watchStreams.add(this.#watchesForLoadReport);
+    this.#stopWatchingPermissions = context.authorizer.onPermissionsChanged(() =>
       this.#cancelUnauthorizedWatches(),
     );
-    this.hub.standbyFullCopyListeners.add(this.#cancelAllAsCompacted);
+    this.watchHub.standbyFullCopyListeners.add(this.#cancelAllAsCompacted);
   }
 
   /** Handles the stream's requests until the client cancels the call or disconnects. Rejects with GrpcError. */
   async serve(): Promise<void> {
     await this.#context.access.waitForRestartCatchUp(this.#stream.call);
-    if (this.#context.rights.isCatchingUp)
+    if (this.#context.authorizer.isMemberCatchingUp)
       await this.#context.access.prepareLinearizableRead(this.#stream.call, NO_PERMISSIONS_REQUIRED);
     for await (const message of this.#stream) {
-      await this.#context.rights.waitForLatestPermissions(this.#stream.call);
+      await this.#context.authorizer.waitForLatestPermissions(this.#stream.call);
       if (this.call.isOver) return;
       await this.#handleWatchRequest(message);
       // Backpressure: read no further request until the client has read the responses.
@@ -119,8 +123,8 @@ class WatchStream implements ParentWatchStream {
 
   close(): void {
     this.#stopWatchingPermissions();
-    this.hub.standbyFullCopyListeners.delete(this.#cancelAllAsCompacted);
-    this.finished?.watchStreams.delete(this.#openWatches);
+    this.watchHub.standbyFullCopyListeners.delete(this.#cancelAllAsCompacted);
+    this.finished?.watchStreams.delete(this.#watchesForLoadReport);
     this.outbox.close();
     this.#progressTimer?.cancel();
     for (const watch of this.#watches.values()) watch.close();
@@ -128,13 +132,13 @@ class WatchStream implements ParentWatchStream {
   }
 
   onEventsDropped(): void {
-    this.#eventDropCount += 1;
+    this.#timesEventsWereDropped += 1;
   }
 
   fail(error: GrpcError): void {
     // Fail the call synchronously, so that no later event is sent.
     this.call.fail(error);
-    this.failureResolvers.reject(error);
+    this.deferredFailure.reject(error);
   }
 
   onWatchCompacted(watchId: WatchId, compactRevision: Revision): void {
@@ -159,14 +163,14 @@ class WatchStream implements ParentWatchStream {
         return this.#cancelWatch(request.watchId);
       case "progress":
         return new Promise((resolve) =>
-          this.hub.whenCurrentRevisionDelivered(() => resolve(this.#answerProgressRequest())),
+          this.watchHub.whenCurrentRevisionDelivered(() => resolve(this.#answerProgressRequest())),
         );
       case undefined:
     }
   }
 
   #answerProgressRequest(): void {
-    const { deliveredRevision } = this.hub;
+    const { deliveredRevision } = this.watchHub;
     const watches = [...this.#watches.values()];
     // Report progress only if every watch is up to date. A client that gets no response asks again.
     if (watches.length > 0 && watches.every((watch) => watch.isSyncedTo(deliveredRevision)))
@@ -179,7 +183,7 @@ class WatchStream implements ParentWatchStream {
     };
     if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
     try {
-      this.#authorizedCaller = this.#context.rights.check(this.#stream.call, () =>
+      this.#authorizedCaller = this.#context.authorizer.check(this.#stream.call, () =>
         readPermissionFor(creation.range),
       );
     } catch (error) {
@@ -196,7 +200,7 @@ class WatchStream implements ParentWatchStream {
       return refuse("mvcc: duplicate watch ID provided on the WatchStream");
     }
     this.#sendControlResponse({ watchId, created: true });
-    const watch = new StreamWatch(this, watchId, creation);
+    const watch = new WatchOnStream(this, watchId, creation);
     this.#watches.set(watchId, watch);
     if (creation.wantsProgress && this.#progressTimer === null) this.#scheduleProgressNotify();
     watch.start();
@@ -209,7 +213,7 @@ class WatchStream implements ParentWatchStream {
   readonly #cancelAllAsCompacted = (): void => {
     for (const [watchId, watch] of this.#watches) {
       watch.close();
-      this.onWatchCompacted(watchId, this.hub.store.revision);
+      this.onWatchCompacted(watchId, this.watchHub.store.revision);
     }
   };
 
@@ -218,7 +222,9 @@ class WatchStream implements ParentWatchStream {
     for (const [watchId, watch] of this.#watches) {
       const refusal =
         this.#authorizedCaller &&
-        this.#context.rights.permissionErrorFor(this.#authorizedCaller, () => readPermissionFor(watch.range));
+        this.#context.authorizer.permissionErrorFor(this.#authorizedCaller, () =>
+          readPermissionFor(watch.range),
+        );
       if (refusal === null) continue;
       if (isTemporaryError(refusal)) return this.fail(refusal);
       watch.close();
@@ -237,28 +243,32 @@ class WatchStream implements ParentWatchStream {
 
   #sendControlResponse(
     notice: WatchControlResponse,
-    revision: Revision = this.hub.store.revision,
+    revision: Revision = this.watchHub.store.revision,
     isTrue = (): boolean => true,
   ): void {
     const response = frameMessage(
-      encodeWatchControlResponse(this.#context.headers.encodeHeaderField(revision), notice),
+      encodeWatchControlResponse(this.#context.headerEncoder.encodeHeaderField(revision), notice),
     );
     if (this.outbox.isEmpty) this.call.send(response);
     else this.outbox.add(() => (isTrue() ? this.call.send(response) : undefined));
   }
 
   #notifyProgress(watchId: WatchId): void {
-    const drops = this.#eventDropCount;
-    this.#sendControlResponse({ watchId }, this.hub.deliveredRevision, () => drops === this.#eventDropCount);
+    const drops = this.#timesEventsWereDropped;
+    this.#sendControlResponse(
+      { watchId },
+      this.watchHub.deliveredRevision,
+      () => drops === this.#timesEventsWereDropped,
+    );
   }
 
   #scheduleProgressNotify(): void {
     this.#progressTimer = this.#context.clock.setTimer(
       this.#context.progressMs ?? PROGRESS_INTERVAL_MS,
       () => {
-        const { deliveredRevision } = this.#context.hub;
+        const { deliveredRevision } = this.#context.watchHub;
         for (const [watchId, watch] of this.#watches) {
-          if (watch.takeIsProgressDue(deliveredRevision)) this.#notifyProgress(watchId);
+          if (watch.checkAndResetProgressDue(deliveredRevision)) this.#notifyProgress(watchId);
         }
         this.#scheduleProgressNotify();
       },

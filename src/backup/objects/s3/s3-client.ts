@@ -14,7 +14,7 @@ import { parseKnownFiles } from "@smithy/core/config";
 import { fromInstanceMetadata } from "@smithy/credential-provider-imds";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
-import { createNodeDnsLookup } from "../../../net/dialing/os-network.ts";
+import { createNodeJsDnsLookup } from "../../../net/dialing/os-network.ts";
 
 /** The S3 connection settings. A null field falls back to the AWS environment variables and profile. */
 export interface S3Settings {
@@ -72,8 +72,8 @@ export async function createS3Client(
     requestHandler: {
       connectionTimeout: silenceMs,
       socketTimeout: silenceMs,
-      httpAgent: new PlainAgent({ keepAlive: true, lookup: createNodeDnsLookup() }),
-      httpsAgent: new Agent({ keepAlive: true, lookup: createNodeDnsLookup(), ...ca }),
+      httpAgent: new PlainAgent({ keepAlive: true, lookup: createNodeJsDnsLookup() }),
+      httpsAgent: new Agent({ keepAlive: true, lookup: createNodeJsDnsLookup(), ...ca }),
     },
   } as const;
   return new S3Client({
@@ -114,18 +114,19 @@ function chooseCredentials(
   if (envVariable("AWS_WEB_IDENTITY_TOKEN_FILE") !== undefined) {
     if (envVariable("AWS_ROLE_ARN") === undefined)
       throw invalidSettingError("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN");
-    return withSourceInErrors("web identity", fromTokenFile({ clientConfig }));
+    return withProviderNameInErrors("web identity", fromTokenFile({ clientConfig }));
   }
   if (Object.keys(profile).some((field) => CREDENTIAL_FIELDS.test(field))) {
-    return withSourceInErrors("the profile", fromIni({ clientConfig, ignoreCache: true }));
+    return withProviderNameInErrors("the profile", fromIni({ clientConfig, ignoreCache: true }));
   }
   if (
     envVariable("AWS_CONTAINER_CREDENTIALS_FULL_URI") ??
     envVariable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
   ) {
-    return withSourceInErrors("the container", fromHttp({}));
+    return withProviderNameInErrors("the container", fromHttp({}));
   }
-  if (settings.usesInstanceMetadata) return withSourceInErrors("instance metadata", fromInstanceMetadata());
+  if (settings.usesInstanceMetadata)
+    return withProviderNameInErrors("instance metadata", fromInstanceMetadata());
   throw invalidSettingError(
     "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, " +
       "or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or give --s3-instance-metadata",
@@ -133,7 +134,7 @@ function chooseCredentials(
 }
 
 /** Wraps a credentials provider so that its errors name `source`, and are not mistaken for errors from the bucket. */
-function withSourceInErrors<T>(source: string, provider: () => Promise<T>): () => Promise<T> {
+function withProviderNameInErrors<T>(source: string, provider: () => Promise<T>): () => Promise<T> {
   return () =>
     provider().catch((error: unknown) => {
       throw new RaftKvError("unavailable", `no credentials from ${source}: ${describeError(error)}`);

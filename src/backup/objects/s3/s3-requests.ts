@@ -16,7 +16,7 @@ export interface S3RetryPolicy {
 export const S3_RETRY_POLICY: S3RetryPolicy = { maxAttempts: 5, firstBackoffMs: 200, idleTimeoutMs: 10_000 };
 
 /** An attempt's total timeout, as a multiple of `idleTimeoutMs`. It bounds an endless response or a hung credentials helper. */
-const ATTEMPT_TIMEOUT_FACTOR = 60;
+const TOTAL_TO_IDLE_TIMEOUT_RATIO = 60;
 
 /**
  * An upload's idle timeout, as a multiple of `idleTimeoutMs`. Uploads get more time, because they look idle while the
@@ -120,7 +120,7 @@ export class S3RequestSender {
   }
 
   async #withDeadline<T>(client: S3Client, response: Promise<T>): Promise<T> {
-    const limitMs = this.#retryPolicy.idleTimeoutMs * ATTEMPT_TIMEOUT_FACTOR;
+    const limitMs = this.#retryPolicy.idleTimeoutMs * TOTAL_TO_IDLE_TIMEOUT_RATIO;
     const { promise: timeout, reject } = Promise.withResolvers<never>();
     const timer = setTimeout(() => {
       reject(new Error(`no complete answer within ${limitMs / 1000} s`));

@@ -1,12 +1,12 @@
 import { resolve } from "node:path";
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { callBackupService } from "../../shared/archive/backup-calls.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { optionalArgument } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
-import { anyTextReader } from "../../shared/values.ts";
+import { verbatimTextReader } from "../../shared/values.ts";
 
 export const backupForgetCommand = clientCommand({
   name: "backup forget",
@@ -16,7 +16,7 @@ export const backupForgetCommand = clientCommand({
     'If this cluster has begun empty on purpose, give the id of the former one that "raftkv check" prints. That ends the warning, and the agent can keep running.',
   arguments: {
     archive: optionalArgument(
-      anyTextReader,
+      verbatimTextReader,
       'The archive, as "raftkv status" names it. Not needed if there is only one',
     ),
   },
@@ -51,7 +51,7 @@ export const backupForgetCommand = clientCommand({
       );
     }
     await callBackupService(values, "ForgetArchive", { clusterId, archive: name });
-    return successResult(`forgot the archive ${printable(name)}; its objects stay`, {
+    return successResult(`forgot the archive ${escapeUnprintable(name)}; its objects stay`, {
       ok: true,
       archive: name,
     });

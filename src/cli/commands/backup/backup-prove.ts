@@ -1,6 +1,6 @@
 /** Runs the backup agent's test restore in a child process, so that the restored store does not use the agent's memory. */
 import { setPriority } from "node:os";
-import { testRestoreArchive } from "../../../backup/archive/test-restore.ts";
+import { findDamageByTestRestore } from "../../../backup/archive/test-restore.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
@@ -10,21 +10,21 @@ import {
   openArchiveObjectStore,
   type ArchiveFlagValues,
 } from "../../shared/archive/archive-options.ts";
-import { argument, command } from "../../shared/command.ts";
+import { argument, defineCommand } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
-import { anyTextReader } from "../../shared/values.ts";
-import { ArchiveKey } from "../../../backup/objects/encryption.ts";
+import { verbatimTextReader } from "../../shared/values.ts";
+import { ArchiveEncryptionKey } from "../../../backup/objects/encryption.ts";
 
 const COMMAND_NAME = "backup-prove";
 const TEST_RESTORE_PASSED_TEXT = "proven";
-const KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
+const ENCRYPTION_KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
 const LOWEST_CPU_PRIORITY = 19;
 
 /** The backup agent runs this command in a child process for a test restore. It is hidden from `raftkv --help`. */
-export const backupTestRestoreCommand = command({
+export const backupTestRestoreCommand = defineCommand({
   name: COMMAND_NAME,
   summary: 'Make a proof for "raftkv backup run"',
-  arguments: { archive: ARCHIVE_ARGUMENT, base: argument(anyTextReader, "The name of a base") },
+  arguments: { archive: ARCHIVE_ARGUMENT, base: argument(verbatimTextReader, "The name of a base") },
   options: ARCHIVE_OPTIONS,
   async run({ archive, base, ...values }) {
     const agentPid = process.ppid;
@@ -33,23 +33,26 @@ export const backupTestRestoreCommand = command({
     };
     setPriority(LOWEST_CPU_PRIORITY);
     const keyFile = values["archive-key"];
-    const key = keyFile === null ? null : await ArchiveKey.parse(keyFile, await Bun.stdin.text());
+    const key = keyFile === null ? null : await ArchiveEncryptionKey.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjectStore(archive, values, "read", key);
     if (await store.hasOtherKeys(base))
-      return successResult(KEY_MISMATCH_TEXT, { damage: KEY_MISMATCH_TEXT });
-    const damage = await testRestoreArchive({ store, scratchDirectory: spoolDirectory(), onProgress }, base);
+      return successResult(ENCRYPTION_KEY_MISMATCH_TEXT, { damage: ENCRYPTION_KEY_MISMATCH_TEXT });
+    const damage = await findDamageByTestRestore(
+      { store, scratchDirectory: spoolDirectory(), onProgress },
+      base,
+    );
     return successResult(damage ?? TEST_RESTORE_PASSED_TEXT, { damage });
   },
 });
 
 /**
- * Runs `testRestoreArchive` in a child process, which is killed if `signal` aborts. The child receives the encryption
+ * Runs `findDamageByTestRestore` in a child process, which is killed if `signal` aborts. The child receives the encryption
  * keys on stdin, because the key file may be a pipe, which cannot be read twice.
  */
 export async function testRestoreInChild(
   archive: string,
   values: ArchiveFlagValues,
-  key: ArchiveKey | null,
+  key: ArchiveEncryptionKey | null,
   base: string,
   signal: AbortSignal,
 ): Promise<string | null> {

@@ -8,7 +8,7 @@ import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
 import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
 import { Dialer } from "../../../net/dialer.ts";
-import { clientTls } from "../../../net/tls.ts";
+import { loadClientTls } from "../../../net/tls.ts";
 import { systemClock } from "../../../server/system.ts";
 import {
   ARCHIVE_ARGUMENT,
@@ -17,11 +17,11 @@ import {
   openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
-import { command, hidden, option } from "../../shared/command.ts";
-import { retentionSecondsReader, anyTextReader, timeoutMsReader } from "../../shared/values.ts";
+import { defineCommand, hidden, option } from "../../shared/command.ts";
+import { retentionSecondsReader, verbatimTextReader, timeoutMsReader } from "../../shared/values.ts";
 import { resolveAgentConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
-import { ArchiveKey } from "../../../backup/objects/encryption.ts";
+import { ArchiveEncryptionKey } from "../../../backup/objects/encryption.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
 const UNENCRYPTED_WARNING =
@@ -32,7 +32,7 @@ const agentTlsReader: ValueReader<AgentTls> = {
   read: (text) => JSON.parse(text) as AgentTls,
 };
 
-export const backupRunCommand = command({
+export const backupRunCommand = defineCommand({
   name: "backup run",
   summary: "Copy every write of the cluster to an archive, within a second",
   details:
@@ -60,7 +60,7 @@ export const backupRunCommand = command({
     ),
     name: option(
       "NAME",
-      anyTextReader,
+      verbatimTextReader,
       "Under which the cluster remembers the archive. If not given, its path or URL",
     ),
     ...ARCHIVE_OPTIONS,
@@ -81,16 +81,21 @@ export const backupRunCommand = command({
     const { addresses, ...connection } = await resolveAgentConnection(values);
     const dialer =
       ofFrontend === null ? connection.dialer : dialerWithFrontendCredentials(ofFrontend, values.secret);
-    const key = values["archive-key"] === null ? null : await ArchiveKey.read(values["archive-key"]);
+    const key =
+      values["archive-key"] === null ? null : await ArchiveEncryptionKey.read(values["archive-key"]);
     const store = await openArchiveObjectStore(archive, values, "write", key);
     const { BackupAgent } = await import("../../../backup/agent/agent.ts");
-    const { RemoteSources } = await import("../../../backup/agent/sources.ts");
+    const { RemoteSourceMembers } = await import("../../../backup/agent/sources.ts");
     return {
       kind: "service",
       name: "backup",
       async start() {
         if (!store.hasEncryptionKey) log.warn(UNENCRYPTED_WARNING, { archive });
-        const sources = new RemoteSources(addresses, dialer, ofFrontend === null ? connection.user : null);
+        const sources = new RemoteSourceMembers(
+          addresses,
+          dialer,
+          ofFrontend === null ? connection.user : null,
+        );
         const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
         const agent = new BackupAgent({
@@ -103,7 +108,7 @@ export const backupRunCommand = command({
           testRestoreIntervalMs: 1000 * values["prove-every"],
           runTestRestore: (base) => testRestoreInChild(archive, values, key, base, ended.signal),
           store,
-          sources,
+          sourceMembers: sources,
           clock: systemClock,
           log,
           agentId: randomUUID(),
@@ -123,6 +128,8 @@ function dialerWithFrontendCredentials(
   { files, allowsPlain, allowsWeak }: AgentTls,
   secretPath: string,
 ): Dialer {
-  const dialer = new Dialer(files && clientTls({ files, allowsPlain, allowsWeak, onReloadFailed: () => {} }));
+  const dialer = new Dialer(
+    files && loadClientTls({ files, allowsPlain, allowsWeak, onReloadFailed: () => {} }),
+  );
   return new Authenticator({ dialer, secretPath }).privilegedDialer;
 }

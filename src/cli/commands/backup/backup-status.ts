@@ -7,11 +7,11 @@ import {
   openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
 import { FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
-import { command } from "../../shared/command.ts";
+import { defineCommand } from "../../shared/command.ts";
 import {
   formatClusterSection,
-  coverageJson,
-  coverageRows,
+  restorableSpansAndGapsAsJson,
+  restorableSpansAndGapsAsRows,
   readSelectedHistories,
   type LabeledRow,
 } from "./coverage.ts";
@@ -20,7 +20,7 @@ import { knownIdleUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { candidateHistories } from "../../../backup/archive/choice.ts";
 import { commandToSaveLatestState } from "../../../backup/archive/choice-advice.ts";
 
-export const backupStatusCommand = command({
+export const backupStatusCommand = defineCommand({
   name: "backup status",
   summary: "Show which times an archive can restore, its lag, its size and any gaps",
   details:
@@ -60,7 +60,7 @@ function multipleHistoriesWarning(
 ): string {
   const lines = clusters
     .filter(({ spans }) => spans.length > 0)
-    .toSorted((a, b) => lastActiveMs(b) - lastActiveMs(a))
+    .toSorted((a, b) => lastActiveAtMs(b) - lastActiveAtMs(a))
     .map(
       (each, at) =>
         `  ${at === 0 ? "the most recent" : "an earlier one"}: ${commandToSaveLatestState(each, archiveArguments)}`,
@@ -75,7 +75,7 @@ function multipleHistoriesWarning(
  * Returns when the archived cluster was last active. Markers count as activity too, because a newly restored cluster
  * has no archived writes yet, only a marker that names its origin.
  */
-function lastActiveMs({ spans, notes }: ArchivedHistory): number {
+function lastActiveAtMs({ spans, notes }: ArchivedHistory): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
 }
 
@@ -83,9 +83,9 @@ function historyStatusRows(cluster: ArchivedHistory, nowMs: number): readonly La
   const age = lastWriteAgeMs(cluster, nowMs);
   const { bases, logObjects } = countObjectsByKind(cluster);
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
-  const quiet = formatIdleUntilTime(cluster, nowMs);
+  const quiet = formatWhenClusterLastSeenIdle(cluster, nowMs);
   return [
-    ...coverageRows(cluster),
+    ...restorableSpansAndGapsAsRows(cluster),
     ...(quiet === null ? [] : [["quiet", `no further write until ${quiet}`] as const]),
     ...(lastKeyCount(cluster) === null ? [] : [["keys", `${lastKeyCount(cluster)}`] as const]),
     ["lag", lag],
@@ -95,15 +95,15 @@ function historyStatusRows(cluster: ArchivedHistory, nowMs: number): readonly La
 
 function historyStatusJson(cluster: ArchivedHistory, nowMs: number): object {
   return {
-    ...coverageJson(cluster),
+    ...restorableSpansAndGapsAsJson(cluster),
     lastWriteAgeMs: lastWriteAgeMs(cluster, nowMs),
-    quietUntil: formatIdleUntilTime(cluster, nowMs),
+    quietUntil: formatWhenClusterLastSeenIdle(cluster, nowMs),
     bytes: cluster.bytes,
     ...countObjectsByKind(cluster),
   };
 }
 
-function formatIdleUntilTime(cluster: ArchivedHistory, nowMs: number): string | null {
+function formatWhenClusterLastSeenIdle(cluster: ArchivedHistory, nowMs: number): string | null {
   const timeMs = knownIdleUntilMs(cluster, nowMs);
   return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : isoTimeText(timeMs);
 }

@@ -1,23 +1,26 @@
 import { archivePositionText, historyId } from "../../../backup/archive/coverage-text.ts";
-import { verifyArchivedHistory, type Verification } from "../../../backup/archive/verification.ts";
+import {
+  verifyArchivedHistory,
+  type ArchiveVerificationResult,
+} from "../../../backup/archive/verification.ts";
 import {
   ARCHIVE_ARGUMENT,
   ARCHIVE_OPTIONS,
   openArchiveObjectStore,
 } from "../../shared/archive/archive-options.ts";
 import { archiveReadContextForCli, FROM_CLUSTER_OPTION } from "../../shared/archive/restore-options.ts";
-import { command } from "../../shared/command.ts";
+import { defineCommand } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import {
   formatClusterSection,
-  coverageJson,
-  coverageRows,
+  restorableSpansAndGapsAsJson,
+  restorableSpansAndGapsAsRows,
   archivePositionJson,
   readSelectedHistories,
   type LabeledRow,
 } from "./coverage.ts";
 
-export const backupVerifyCommand = command({
+export const backupVerifyCommand = defineCommand({
   name: "backup verify",
   summary: "Restore an archive into a temporary file, and compare the state's hash with the cluster's",
   details:
@@ -32,13 +35,13 @@ export const backupVerifyCommand = command({
     async run(signal) {
       using line = new ProgressLine();
       const store = await openArchiveObjectStore(archive, values, "read");
-      const results: Verification[] = [];
+      const results: ArchiveVerificationResult[] = [];
       for (const cluster of await readSelectedHistories(store, values["from-cluster"]))
         results.push(
           await verifyArchivedHistory({ ...archiveReadContextForCli(line, signal), store }, cluster),
         );
       const isIntact = results.every(isFullyRestorable);
-      const ok = isIntact && results.at(-1)?.hashMatchCount !== 0;
+      const ok = isIntact && results.at(-1)?.hashVerifiedStateCount !== 0;
       const problem = isIntact ? "has no hash that confirms its latest history" : "is damaged or has a gap";
       const stdout = results
         .map((each) => formatClusterSection(historyId(each.undamagedHistory), verificationRows(each)))
@@ -50,23 +53,27 @@ export const backupVerifyCommand = command({
   }),
 });
 
-function isFullyRestorable({ undamagedHistory, problems, lastRestoredState }: Verification): boolean {
+function isFullyRestorable({
+  undamagedHistory,
+  problems,
+  lastRestoredState,
+}: ArchiveVerificationResult): boolean {
   return lastRestoredState !== null && problems.length === 0 && undamagedHistory.gaps.length === 0;
 }
 
 function verificationRows({
   undamagedHistory,
   problems,
-  hashMatchCount,
-  lastHashMatch,
+  hashVerifiedStateCount,
+  lastPositionVerifiedByHash,
   lastRestoredState,
-}: Verification): readonly LabeledRow[] {
+}: ArchiveVerificationResult): readonly LabeledRow[] {
   const compared =
-    lastHashMatch === null
+    lastPositionVerifiedByHash === null
       ? "no state was confirmed by a hash of the cluster"
-      : `equal to the cluster's at ${archivePositionText(lastHashMatch)}${hashMatchCount > 1 ? `, and at ${hashMatchCount - 1} earlier` : ""}`;
+      : `equal to the cluster's at ${archivePositionText(lastPositionVerifiedByHash)}${hashVerifiedStateCount > 1 ? `, and at ${hashVerifiedStateCount - 1} earlier` : ""}`;
   return [
-    ...coverageRows(undamagedHistory),
+    ...restorableSpansAndGapsAsRows(undamagedHistory),
     ...problems.map((problem): LabeledRow => ["DAMAGE", problem]),
     ...(lastRestoredState === null
       ? []
@@ -77,16 +84,24 @@ function verificationRows({
           ] as const,
         ]),
     ["hash", compared],
-    ...(lastHashMatch === null || lastHashMatch.index === lastRestoredState?.index || problems.length > 0
+    ...(lastPositionVerifiedByHash === null ||
+    lastPositionVerifiedByHash.index === lastRestoredState?.index ||
+    problems.length > 0
       ? []
       : [["", "the archive has no hash of a later state"] as const]),
   ];
 }
 
-function verificationJson(verification: Verification): object {
-  const { undamagedHistory, problems, hashMatchCount, lastHashMatch, lastRestoredState } = verification;
+function verificationJson(verification: ArchiveVerificationResult): object {
+  const {
+    undamagedHistory,
+    problems,
+    hashVerifiedStateCount,
+    lastPositionVerifiedByHash,
+    lastRestoredState,
+  } = verification;
   return {
-    ...coverageJson(undamagedHistory),
+    ...restorableSpansAndGapsAsJson(undamagedHistory),
     ok: isFullyRestorable(verification),
     problems,
     restored:
@@ -97,7 +112,7 @@ function verificationJson(verification: Verification): object {
             keys: lastRestoredState.keys,
             hash: lastRestoredState.hash,
           },
-    matchingHashes: hashMatchCount,
-    lastMatch: archivePositionJson(lastHashMatch),
+    matchingHashes: hashVerifiedStateCount,
+    lastMatch: archivePositionJson(lastPositionVerifiedByHash),
   };
 }

@@ -1,6 +1,6 @@
 /** Formats an archive's restorable ranges and gaps for `backup status` and `backup verify`. */
 import { listArchivedHistories } from "../../../backup/archive/archive-objects.ts";
-import type { ArchivedHistory, Gap } from "../../../backup/archive/catalogue.ts";
+import type { ArchivedHistory, ArchiveGap } from "../../../backup/archive/catalogue.ts";
 import { chooseHistoryToRestore, historiesMatchingId } from "../../../backup/archive/choice.ts";
 import {
   archivePositionText,
@@ -36,7 +36,7 @@ export function formatClusterSection(clusterId: string, rows: readonly LabeledRo
  * Returns the output rows for one archived cluster history, in log order: where it originated, which ranges can be
  * restored, and which are missing.
  */
-export function coverageRows(history: ArchivedHistory): readonly LabeledRow[] {
+export function restorableSpansAndGapsAsRows(history: ArchivedHistory): readonly LabeledRow[] {
   const { spans, gaps } = history;
   const rows: (readonly [index: number, row: LabeledRow])[] = [
     ...parentHistories(history).map(({ parent, index }) => {
@@ -59,7 +59,7 @@ function parentHistories({
     .map(({ parent, index }) => ({ parent, index }));
 }
 
-function gapText({ clusterId, branch }: ArchivedHistory, gap: Gap): string {
+function gapText({ clusterId, branch }: ArchivedHistory, gap: ArchiveGap): string {
   const ends = [
     ...(gap.after === null ? [] : [`after ${archivePositionText(gap.after)}`]),
     ...(gap.before === null ? [] : [`before ${archivePositionText(gap.before)}`]),
@@ -67,7 +67,7 @@ function gapText({ clusterId, branch }: ArchivedHistory, gap: Gap): string {
   return `${ends.join(", ") || "everything"}: ${missingObjectsText(clusterId, gap, branch)}`;
 }
 
-export function coverageJson(history: ArchivedHistory): object {
+export function restorableSpansAndGapsAsJson(history: ArchivedHistory): object {
   const { clusterId, branch, spans, gaps } = history;
   return {
     clusterId,

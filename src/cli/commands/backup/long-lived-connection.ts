@@ -6,9 +6,9 @@ import type { AgentLoginOptions } from "../../../backup/agent/sources.ts";
 import type { Account } from "../../../client-core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { resolveConnectionTarget } from "../../shared/connection/destination.ts";
-import { createCommandDialer, type ConnectionFlags } from "../../shared/client-command.ts";
+import { createCommandDialer, type ConnectionFlagDefinitions } from "../../shared/client-command.ts";
 import type { CommonFlagValues, ValuesOf } from "../../shared/command.ts";
-import { reloadAccounts, withCandidateAccounts } from "../../shared/password.ts";
+import { reloadAccounts, logInWithGivenCredentials } from "../../shared/password.ts";
 
 interface AgentConnectionSettings {
   readonly addresses: readonly string[];
@@ -19,14 +19,14 @@ interface AgentConnectionSettings {
 
 /** Resolves addresses and credentials without needing a running cluster. Rejects with UsageError or RaftKvError. */
 export async function resolveAgentConnection(
-  values: ValuesOf<ConnectionFlags> & Pick<CommonFlagValues, "given" | "httpsOption">,
+  values: ValuesOf<ConnectionFlagDefinitions> & Pick<CommonFlagValues, "given" | "httpsOption">,
 ): Promise<AgentConnectionSettings> {
-  const { addresses, tlsFiles, user } = await resolveConnectionTarget(values);
+  const { addresses, tlsFiles, loginOptions } = await resolveConnectionTarget(values);
   const dialer = createCommandDialer(values, tlsFiles);
-  if (user === null) return { addresses, dialer, user };
-  let known = await withCandidateAccounts(user, async (given) => given);
+  if (loginOptions === null) return { addresses, dialer, user: loginOptions };
+  let known = await logInWithGivenCredentials(loginOptions, async (given) => given);
   const accounts = async (): Promise<readonly Account[]> => {
-    known = await reloadAccounts(user.passwordFile, known);
+    known = await reloadAccounts(loginOptions.passwordFile, known);
     return known;
   };
   return { addresses, dialer, user: { accounts, loginTimeoutMs: values.timeout } };

@@ -2,14 +2,14 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { benchJson, benchText } from "./report.ts";
 import { runBench } from "./run.ts";
 import { FrontendTarget, DirectToServersTarget } from "./target.ts";
-import { askSeeds, seedAddresses, type Seed } from "../../../frontend/seed-search.ts";
+import { askSeeds, seedAddresses, type SeedServer } from "../../../frontend/seed-search.ts";
 import { integerReader, oneOf } from "../../../base/config/value-reader.ts";
 import { legacyBenchJsonFields } from "../../legacy/bench-fields.ts";
 import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
-import { timeoutMsReader, seedListReader, fractionReader } from "../../shared/values.ts";
+import { timeoutMsReader, seedAddressListReader, fractionReader } from "../../shared/values.ts";
 
 /** Each benchmark client has one call in flight, and a server accepts this many concurrent calls on one connection. */
 const CLIENTS_PER_CONNECTION = 256;
@@ -37,7 +37,7 @@ export const benchCommand = clientCommand({
     "warm-up": option("TIME", timeoutMsReader, "How long to load the cluster before the measurement", "2"),
     servers: option(
       "ADDRESSES",
-      seedListReader,
+      seedAddressListReader,
       "Call the cluster that has servers at these addresses, and no frontend",
     ),
     ...OLD_BENCH_OPTIONS,
@@ -97,7 +97,7 @@ export const benchCommand = clientCommand({
 /** Resolves to the addresses of all servers of the cluster. Falls back to the addresses given with --servers. */
 async function discoverServerAddresses(
   dialer: Dialer,
-  seeds: readonly Seed[],
+  seeds: readonly SeedServer[],
   timeoutMs: number,
 ): Promise<readonly string[]> {
   const cluster = await askSeeds(dialer, seeds, timeoutMs);

@@ -2,7 +2,12 @@ import { createHistogram, type RecordableHistogram } from "node:perf_hooks";
 import { RaftKvError } from "../../../base/errors.ts";
 import { encodeWrite } from "../../../engine/kv/commands/write-codec.ts";
 import type { BenchReply, BenchTarget } from "./target.ts";
-import { benchKeyForIndex, BenchWorkload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
+import {
+  benchKeyForIndex,
+  BenchWorkload,
+  type BenchmarkOperation,
+  type WorkloadOptions,
+} from "./workload.ts";
 
 export interface BenchOptions extends WorkloadOptions {
   /** The number of concurrent clients, each with one call in flight. */
@@ -115,13 +120,13 @@ class LoadGenerator {
   readonly #options: BenchOptions;
   readonly #workload: BenchWorkload;
   readonly #startMs = performance.now();
-  readonly #measureStartMs: number;
-  #measureEndMs: number;
+  readonly #measurementStartsAtMs: number;
+  #measurementEndsAtMs: number;
   #sentCallCount = 0;
   #measuredCallCount = 0;
   #succeededCallCount = 0;
   #readHitCount = 0;
-  #maxSendDelayMs = 0;
+  #longestObservedSendDelayMs = 0;
   /** For each client, the scheduled start time of its in-flight call; null if it has no measured call in flight. */
   readonly #callStartMsByClient: (number | null)[] = [];
   readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
@@ -131,13 +136,13 @@ class LoadGenerator {
     this.#target = target;
     this.#options = options;
     this.#workload = workload;
-    this.#measureStartMs = this.#startMs + options.warmUpMs;
-    this.#measureEndMs = this.#measureStartMs + options.durationMs;
+    this.#measurementStartsAtMs = this.#startMs + options.warmUpMs;
+    this.#measurementEndsAtMs = this.#measurementStartsAtMs + options.durationMs;
   }
 
   get progressText(): string {
-    const seconds = ((performance.now() - this.#measureStartMs) / 1000).toFixed(0);
-    return performance.now() < this.#measureStartMs
+    const seconds = ((performance.now() - this.#measurementStartsAtMs) / 1000).toFixed(0);
+    return performance.now() < this.#measurementStartsAtMs
       ? "warming up"
       : `${seconds} s, ${this.#succeededCallCount} calls answered`;
   }
@@ -149,22 +154,22 @@ class LoadGenerator {
     if (signal.aborted) interrupted.resolve();
     const clients = Array.from({ length: this.#options.clients }, (_, client) => this.#runClient(client));
     await Promise.race([Promise.all(clients), interrupted.promise]);
-    this.#measureEndMs = Math.min(this.#measureEndMs, performance.now());
+    this.#measurementEndsAtMs = Math.min(this.#measurementEndsAtMs, performance.now());
   }
 
   result(): Omit<BenchResult, "cpuShare" | "elections"> {
     const { ratePerSecond, count } = this.#options;
-    const seconds = Math.max(0, this.#measureEndMs - this.#measureStartMs) / 1000;
+    const seconds = Math.max(0, this.#measurementEndsAtMs - this.#measurementStartsAtMs) / 1000;
     const due = Math.min(count ?? Infinity, Math.floor(seconds * (ratePerSecond ?? 0)));
     const waiting = this.#callStartMsByClient.filter((sinceMs) => sinceMs !== null);
     const longestMs = waiting.reduce(
-      (longest, sinceMs) => Math.max(longest, this.#measureEndMs - sinceMs),
+      (longest, sinceMs) => Math.max(longest, this.#measurementEndsAtMs - sinceMs),
       0,
     );
     return {
       seconds,
       found: this.#readHitCount,
-      longestLagMs: this.#maxSendDelayMs,
+      longestLagMs: this.#longestObservedSendDelayMs,
       unsent: Math.max(0, due - this.#measuredCallCount),
       unanswered: { calls: waiting.length, longestMs },
       answered: this.#succeededCallCount,
@@ -181,8 +186,8 @@ class LoadGenerator {
       const nowMs = performance.now();
       const dueMs =
         ratePerSecond === null ? nowMs : this.#startMs + (this.#sentCallCount / ratePerSecond) * 1000;
-      if (dueMs >= this.#measureEndMs) return;
-      const isMeasured = dueMs >= this.#measureStartMs;
+      if (dueMs >= this.#measurementEndsAtMs) return;
+      const isMeasured = dueMs >= this.#measurementStartsAtMs;
       if (isMeasured && this.#measuredCallCount === this.#options.count) return;
       if (isMeasured) this.#measuredCallCount += 1;
       this.#sentCallCount += 1;
@@ -191,7 +196,8 @@ class LoadGenerator {
       if (dueMs - nowMs > 1) await Bun.sleep(Math.floor(dueMs - nowMs));
       const operation = this.#workload.nextOperation();
       const fromMs = Math.min(dueMs, performance.now());
-      if (isMeasured) this.#maxSendDelayMs = Math.max(this.#maxSendDelayMs, nowMs - dueMs);
+      if (isMeasured)
+        this.#longestObservedSendDelayMs = Math.max(this.#longestObservedSendDelayMs, nowMs - dueMs);
       this.#callStartMsByClient[client] = isMeasured ? fromMs : null;
       const result = await this.#target.call(operation);
       this.#callStartMsByClient[client] = null;
@@ -201,7 +207,7 @@ class LoadGenerator {
   }
 
   #recordReply(
-    { kind }: LoadOperation,
+    { kind }: BenchmarkOperation,
     { code, error, found }: BenchReply,
     fromMs: number,
     isMeasured: boolean,
@@ -209,7 +215,7 @@ class LoadGenerator {
     const nowMs = performance.now();
     const counts = this.#options.count
       ? isMeasured
-      : nowMs >= this.#measureStartMs && nowMs < this.#measureEndMs;
+      : nowMs >= this.#measurementStartsAtMs && nowMs < this.#measurementEndsAtMs;
     if (code === "OK" && counts) this.#succeededCallCount += 1;
     if (!isMeasured) return;
     if (code === "OK") {

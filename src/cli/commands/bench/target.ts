@@ -1,10 +1,10 @@
 /** Sends a benchmark's calls to a cluster, either through a frontend or directly to the servers. */
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
-import type { LoadOperation } from "./workload.ts";
+import type { BenchmarkOperation } from "./workload.ts";
 
 export interface TargetOptions {
   readonly consistency: "linearizable" | "local";
@@ -27,7 +27,7 @@ export interface BenchReply {
 
 /** The cluster under test. Calls are never retried, because the benchmark counts errors. */
 export interface BenchTarget extends Disposable {
-  call(operation: LoadOperation): Promise<BenchReply>;
+  call(operation: BenchmarkOperation): Promise<BenchReply>;
   /** Sends several encoded puts in one call. */
   putMany(writes: readonly Buffer[]): Promise<BenchReply>;
   /** Returns the highest term that any server knows. Rejects with RaftKvError when none answers. */
@@ -47,7 +47,7 @@ export class FrontendTarget implements BenchTarget {
     );
   }
 
-  call(operation: LoadOperation): Promise<BenchReply> {
+  call(operation: BenchmarkOperation): Promise<BenchReply> {
     const { consistency, timeoutMs } = this.#options;
     const client = roundRobin(this.#clients, this.#callCount++);
     const { key } = operation;
@@ -85,7 +85,7 @@ export class DirectToServersTarget implements BenchTarget {
   readonly #clientsByServer: readonly (readonly RpcClient<"KeyValueStore">[])[];
   readonly #options: TargetOptions;
   /** The index in `#clientsByServer` of the presumed leader. */
-  #presumedLeaderPosition = 0;
+  #presumedLeaderArrayIndex = 0;
   #callCount = 0;
 
   /** `addresses` must list every server of the cluster. */
@@ -97,7 +97,7 @@ export class DirectToServersTarget implements BenchTarget {
     );
   }
 
-  call(operation: LoadOperation): Promise<BenchReply> {
+  call(operation: BenchmarkOperation): Promise<BenchReply> {
     const { consistency, timeoutMs } = this.#options;
     const { kind, key } = operation;
     const turn = this.#callCount++;
@@ -131,7 +131,7 @@ export class DirectToServersTarget implements BenchTarget {
       (answer) =>
         answer.status === "fulfilled" && answer.value.role === "leader" && answer.value.term === term,
     );
-    if (leader !== -1) this.#presumedLeaderPosition = leader;
+    if (leader !== -1) this.#presumedLeaderArrayIndex = leader;
     return term;
   }
 
@@ -143,14 +143,14 @@ export class DirectToServersTarget implements BenchTarget {
     turn: number,
     send: (leader: RpcClient<"KeyValueStore">) => Promise<BenchReply>,
   ): Promise<BenchReply> {
-    const leader = this.#presumedLeaderPosition;
+    const leader = this.#presumedLeaderArrayIndex;
     const result = await send(roundRobin(roundRobin(this.#clientsByServer, leader), turn)).catch(
       replyForError,
     );
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
     // Try the next server as the leader, unless a concurrent call that also failed has already switched servers.
-    if (isGone && leader === this.#presumedLeaderPosition)
-      this.#presumedLeaderPosition = (leader + 1) % this.#clientsByServer.length;
+    if (isGone && leader === this.#presumedLeaderArrayIndex)
+      this.#presumedLeaderArrayIndex = (leader + 1) % this.#clientsByServer.length;
     return result;
   }
 }
@@ -161,5 +161,5 @@ function replyForError(error: unknown): BenchReply {
 }
 
 function roundRobin<T>(list: readonly T[], turn: number): T {
-  return defined(list[turn % list.length], "an empty list has no turns");
+  return requireDefined(list[turn % list.length], "an empty list has no turns");
 }

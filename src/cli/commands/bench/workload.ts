@@ -9,7 +9,7 @@ export interface WorkloadOptions {
   readonly seed?: number;
 }
 
-export type LoadOperation =
+export type BenchmarkOperation =
   | { readonly kind: "put"; readonly key: Buffer; readonly value: Buffer }
   | { readonly kind: "get"; readonly key: Buffer };
 
@@ -32,7 +32,7 @@ export class BenchWorkload {
     );
   }
 
-  nextOperation(): LoadOperation {
+  nextOperation(): BenchmarkOperation {
     const key = benchKeyForIndex(this.#random.int(0, this.#options.keys - 1));
     return this.#random.chance(this.#options.reads)
       ? { kind: "get", key }

@@ -4,7 +4,7 @@ import { isUnimplemented } from "../../../client-core/classify.ts";
 import { highestCommitIndex, assessSafeToStop } from "../../../health/stopping.ts";
 import {
   maxBackupLagMs,
-  clusterNotes,
+  informationalClusterNotices,
   clusterProblems,
   problem,
   otherClusterProblem,
@@ -21,12 +21,12 @@ import { formatBackupSummary, problemLine } from "./status.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
 import { dialAndCompareMembers } from "../../../health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
-import { clientCertificateNotes } from "./client-certificates.ts";
+import { clientCertificateWarnings } from "./client-certificates.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { probeFormerSourceAddresses } from "../follow/former-source.ts";
 import { surveyEndpoints } from "./survey.ts";
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 
 /**
  * How long `raftkv check --stop` waits for lagging followers to receive the entries that were committed before the
@@ -66,7 +66,7 @@ export const checkClusterCommand = clientCommand({
     const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
     const [verdicts, clientNotes, source] = await Promise.all([
       requestMemberComparison(frontend, members, leftMs),
-      clientCertificateNotes(frontend, members, leftMs()),
+      clientCertificateWarnings(frontend, members, leftMs()),
       takenOver ? probeFormerSourceAddresses(takenOver, values) : { problems: [], notes: [] },
     ]);
     const problems = [
@@ -79,7 +79,7 @@ export const checkClusterCommand = clientCommand({
     ];
     return healthReport(members, problems, [
       ...notes,
-      ...clusterNotes(members, flags),
+      ...informationalClusterNotices(members, flags),
       ...clientNotes,
       ...source.notes,
     ]);
@@ -111,7 +111,7 @@ function healthReport(
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
   const lines = [
     ...(ok ? ["Nothing needs attention."] : problems.map(problemLine)),
-    ...notes.map((note) => `note: ${printable(note)}`),
+    ...notes.map((note) => `note: ${escapeUnprintable(note)}`),
     ...unchecked.map(
       (id) =>
         `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
@@ -155,6 +155,6 @@ async function checkSafeToStop(
     canStop ? `Server ${name} can be stopped now.` : `Do not stop server ${name} now.`,
     ...reasons,
   ];
-  const text = lines.map((line) => printable(line)).join("\n");
+  const text = lines.map((line) => escapeUnprintable(line)).join("\n");
   return { ...successResult(text, { ok: canStop, id, reasons }), exitCode: canStop ? 0 : 1 };
 }

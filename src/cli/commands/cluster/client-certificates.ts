@@ -7,7 +7,7 @@ import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
 
-export async function clientCertificateNotes(
+export async function clientCertificateWarnings(
   frontend: FrontendClient,
   members: readonly MemberStatus[],
   timeoutMs: number,

@@ -5,12 +5,12 @@ import { MAX_JOURNAL_BYTES } from "../../../api/journal/journal.ts";
 import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
 import { eventKindLevel } from "../../../base/observability/event-kinds.ts";
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
-import { EVENTS_FILE, listServers, serverPaths } from "../../../engine/storage/server-files.ts";
-import { nativeRpc } from "../../../net/rpc-client.ts";
+import { EVENTS_FILE, listServerIdsOnDisk, serverPaths } from "../../../engine/storage/server-files.ts";
+import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";
-import { flag, option } from "../../shared/command.ts";
+import { booleanFlag, option } from "../../shared/command.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { directoryPathReader, revisionOrTimeReader } from "../../shared/values.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
@@ -19,7 +19,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import { chooseAddress } from "../../shared/connection/chosen-address.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { formatZonedTime, localZone } from "../../../backup/undo/past-point.ts";
+import { formatZonedTime, localTimeZone } from "../../../backup/undo/past-point.ts";
 import { printNotice, printText, coloured } from "../../shared/terminal.ts";
 
 const EVENT_POLL_INTERVAL_MS = 1000;
@@ -37,7 +37,7 @@ export const eventsCommand = clientCommand({
       revisionOrTimeReader,
       "Only events from then on, such as 12h, 03:00 or 2026-05-01. Without it, all that are kept",
     ),
-    follow: flag("Go on, and print new events"),
+    follow: booleanFlag("Go on, and print new events"),
     files: option(
       "DIRECTORY",
       directoryPathReader,
@@ -52,7 +52,7 @@ export const eventsCommand = clientCommand({
   async run({ since, follow, files, json, addresses, timeout, dialer }) {
     if (since?.kind === "revision")
       throw new UsageError(`--since needs a time or a unit, such as ${since.revision}h`);
-    const [sinceMs, zone] = [Math.max(0, since?.timeMs ?? 0), since?.zone ?? localZone()];
+    const [sinceMs, zone] = [Math.max(0, since?.timeMs ?? 0), since?.zone ?? localTimeZone()];
     const read = async (): Promise<EventsReply> => {
       if (files !== null) return readJournalFiles(files, sinceMs);
       const address = await chooseAddress(addresses, timeout, dialer);
@@ -87,13 +87,15 @@ export const eventsCommand = clientCommand({
 });
 
 async function fetchClusterEvents(connection: FrontendConnection, sinceMs: number): Promise<EventsReply> {
-  const reply = await connection.call(nativeRpc("Journal", "Events"), { sinceMs }).catch((error: unknown) => {
-    if (!isUnimplemented(error)) throw error;
-    throw new RaftKvError(
-      "failedPrecondition",
-      "that member or frontend is too old to show events: upgrade it, or give another one with --address",
-    );
-  });
+  const reply = await connection
+    .call(nativeRpcDescriptor("Journal", "Events"), { sinceMs })
+    .catch((error: unknown) => {
+      if (!isUnimplemented(error)) throw error;
+      throw new RaftKvError(
+        "failedPrecondition",
+        "that member or frontend is too old to show events: upgrade it, or give another one with --address",
+      );
+    });
   if (reply.members.some(({ error }) => error === "")) return reply;
   throw new RaftKvError(
     "unavailable",
@@ -105,7 +107,7 @@ async function readJournalFiles(directory: string, sinceMs: number): Promise<Eve
   const fs = new OsFileSystem();
   const journals: (readonly JournalEvent[])[] = [];
   const members: JournalSource[] = [];
-  for (const id of await listServers(fs, directory)) {
+  for (const id of await listServerIdsOnDisk(fs, directory)) {
     const path = `${serverPaths(directory, id).directory}/${EVENTS_FILE}`;
     const found = await readRecords(fs, path, MAX_JOURNAL_BYTES).catch(raftKvErrorOrRethrow);
     if (found instanceof RaftKvError || !fs.exists(path)) {
@@ -164,7 +166,7 @@ async function followEvents(
 function incompletenessWarnings({ members, isRedacted }: EventsReply): readonly string[] {
   const remarks = members.flatMap(({ id, error, warnings }) =>
     (error === "" ? warnings : [`could not be asked, so some of its events may be missing: ${error}`]).map(
-      (text) => printable(`${memberLabel(id, members)} ${text}`),
+      (text) => escapeUnprintable(`${memberLabel(id, members)} ${text}`),
     ),
   );
   return isRedacted
@@ -184,7 +186,7 @@ function eventLine(event: JournalEvent, members: readonly JournalSource[], zone:
     ...(author.length === 0 ? [] : [`(${author.join(" ")})`]),
     ...(repeats === 0 ? [] : [`(${repeats + 1} times until ${formatZonedTime(lastMs, zone).slice(11, 19)})`]),
   ];
-  return `${formatZonedTime(timeMs, zone)}  ${coloured(COLOUR_BY_LEVEL[eventKindLevel(kind)], printable(parts.join(" ")))}`;
+  return `${formatZonedTime(timeMs, zone)}  ${coloured(COLOUR_BY_LEVEL[eventKindLevel(kind)], escapeUnprintable(parts.join(" ")))}`;
 }
 
 function eventJson(event: JournalEvent, members: readonly JournalSource[], zone: string): object {

@@ -2,7 +2,7 @@
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag, option } from "../../shared/command.ts";
+import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { MEMBER_ARGUMENT, SERVER_ID_ARGUMENT } from "../../shared/options.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
@@ -61,9 +61,11 @@ export const memberAddCommand = clientCommand({
   arguments: { id: argument(utf8TextReader, `${SERVER_ID_ARGUMENT.help} With --peer-urls, its name`) },
   options: {
     at: option("HOST:PORT", dialAddressReader, "Address of the server. If not given, as config.ini says"),
-    "non-voter": flag('Let the server only receive the data, until "raftkv member promote" gives it a vote'),
+    "non-voter": booleanFlag(
+      'Let the server only receive the data, until "raftkv member promote" gives it a vote',
+    ),
     "peer-urls": option("URLS", peerUrlsReader, 'The peer URLs of a member that "raftkv etcd" will run'),
-    learner: flag("The name of --non-voter in etcdctl"),
+    learner: booleanFlag("The name of --non-voter in etcdctl"),
   },
   defaultTimeoutSeconds: 60,
   examples: ["member add 3 --at 10.0.0.4:9001", "member add infra3 --peer-urls https://10.0.0.4:2380"],

@@ -1,14 +1,14 @@
 import { basename, dirname } from "node:path";
 import { isUnimplemented } from "../../../client-core/classify.ts";
-import { isClusterChangingMessage } from "../../../net/legacy/error-texts.ts";
+import { messageSaysClusterIsChanging } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { decodeText } from "../../../base/text.ts";
+import { decodeWtf8 } from "../../../base/text.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag } from "../../shared/command.ts";
+import { argument, booleanFlag } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { confirmAtTerminal } from "../../shared/terminal.ts";
 
@@ -25,9 +25,9 @@ export const newClusterCommand = clientCommand({
     ),
   },
   options: {
-    "set-aside": flag("Stop the present cluster, and keep its files. At a terminal, this asks first"),
-    erase: flag("Stop the present cluster, and ERASE ALL ITS DATA"),
-    yes: flag("Do not ask"),
+    "set-aside": booleanFlag("Stop the present cluster, and keep its files. At a terminal, this asks first"),
+    erase: booleanFlag("Stop the present cluster, and ERASE ALL ITS DATA"),
+    yes: booleanFlag("Do not ask"),
   },
   // Ignore etcdctl's variables by default: if the local frontend is down, --erase must not hit the cluster in
   // ETCDCTL_ENDPOINTS.
@@ -66,7 +66,7 @@ async function fetchExistingMembers(
   const cluster = await frontend.call("Status", {}).catch((error: unknown) => {
     if (!(error instanceof RaftKvError)) throw error;
     if (error.code === "noCluster") return null;
-    const isChanging = Object(error.cause).changing === true || isClusterChangingMessage(error.message);
+    const isChanging = Object(error.cause).changing === true || messageSaysClusterIsChanging(error.message);
     if (mayBeStarting && isChanging) return { memberId: undefined, members: [] };
     throw error;
   });
@@ -103,7 +103,7 @@ async function createCluster(
   hasCluster: boolean,
 ): Promise<string | null> {
   try {
-    return decodeText((await frontend.call("NewCluster", { arg: servers })).value) || null;
+    return decodeWtf8((await frontend.call("NewCluster", { arg: servers })).value) || null;
   } catch (error) {
     if (!isUnimplemented(error)) throw error;
   }

@@ -1,4 +1,4 @@
-import { decodeText } from "../../../base/text.ts";
+import { decodeWtf8 } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
 import { successResult } from "../../shared/result.ts";
@@ -19,7 +19,7 @@ export const replaceCommand = clientCommand({
   async run({ id: given, frontend }) {
     const id = await resolveServerId(frontend, given);
     const { value } = await frontend.call("ReplaceServer", { arg: id });
-    const oldFiles = decodeText(value) || null;
+    const oldFiles = decodeWtf8(value) || null;
     const kept = oldFiles === null ? "it had no files" : `its old files are in ${oldFiles}`;
     return successResult(`server ${id} was replaced and gets its data from the others; ${kept}`, {
       ok: true,

@@ -2,19 +2,19 @@ import { TlsHandshakeError } from "../../../cli-client/frontend-connection.ts";
 import { maxBackupLagMs, clusterProblems, type Problem } from "../../../health/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
-import { fetchNotServingReason } from "../../../cli-client/waiting-member.ts";
-import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
+import { askWhyMemberIsNotServing } from "../../../cli-client/waiting-member.ts";
+import { clusterVersionOrDefault } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { successResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { MEMBER_NAME_HEADINGS, memberNameCells } from "../../shared/named-member.ts";
-import { mergeArchiveStatuses, archiveSummaryLine, archiveGapNotes } from "../../../health/archives.ts";
+import { mergeArchiveStatuses, archiveSummaryLine, describeArchiveGaps } from "../../../health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { standbySummaryLines } from "../../../health/standby.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 
 const HEADINGS = [
   "ID",
@@ -45,7 +45,7 @@ export const statusCommand = clientCommand({
     const rows = members.map((member) => memberRow(member, leaderId).concat(memberNameCells(member)));
     const heading = `cluster ${clusterId}, ${leaderId === null ? "no leader" : `leader ${leaderId}`}`;
     const servers = members.flatMap(({ server }) => server ?? []);
-    const versions = servers.map((server) => reportedVersion(server.clusterVersion));
+    const versions = servers.map((server) => clusterVersionOrDefault(server.clusterVersion));
     const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
     const problems = clusterProblems(
       members,
@@ -57,9 +57,9 @@ export const statusCommand = clientCommand({
     const parts = [
       `${heading}, ${clusterVersionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
-      ...standbySummaryLines(members).map((note) => printable(note)),
+      ...standbySummaryLines(members).map((note) => escapeUnprintable(note)),
       ...(backupLagMs === null ? [] : [formatBackupSummary(members)]),
-      ...archiveGapNotes(members).map((note) => `note: ${printable(note)}`),
+      ...describeArchiveGaps(members).map((note) => `note: ${escapeUnprintable(note)}`),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];
     return successResult(parts.join("\n\n"), {
@@ -84,29 +84,29 @@ export async function clusterStatus(
   tlsFiles: TlsFiles | null,
 ): Promise<ClusterStatus> {
   return frontend.call("Status", {}).catch(async (error: unknown) => {
-    // Skip `fetchNotServingReason` after a failed TLS handshake. Its HTTP request checks certificates less strictly, so
+    // Skip `askWhyMemberIsNotServing` after a failed TLS handshake. Its HTTP request checks certificates less strictly, so
     // it could accept a server that was just rejected.
     const isSilent =
       error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsHandshakeError);
-    const why = isSilent ? await fetchNotServingReason(address, tlsFiles) : null;
+    const why = isSilent ? await askWhyMemberIsNotServing(address, tlsFiles) : null;
     throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
   });
 }
 
 export function formatBackupSummary(members: readonly MemberStatus[]): string {
   return mergeArchiveStatuses(members)
-    .map((archive) => printable(`backup: ${archiveSummaryLine(archive)}`))
+    .map((archive) => escapeUnprintable(`backup: ${archiveSummaryLine(archive)}`))
     .join("\n");
 }
 
 /** Formats a problem as one line. The text is escaped, because a member's name may contain a newline. */
 export function problemLine({ severity, text }: Problem): string {
-  return `${severity}: ${printable(text)}`;
+  return `${severity}: ${escapeUnprintable(text)}`;
 }
 
 function clusterVersionText(version: number | null, members: readonly MemberStatus[]): string {
   const others = members.flatMap(({ id, server }) => {
-    const supported = reportedVersion(server?.supportedVersion);
+    const supported = clusterVersionOrDefault(server?.supportedVersion);
     return server === null || supported === version ? [] : [`server ${id} supports ${supported}`];
   });
   return `cluster version ${version ?? "unknown"}${others.length === 0 ? "" : ` (${others.join(", ")})`}`;

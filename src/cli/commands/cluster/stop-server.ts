@@ -1,5 +1,5 @@
 import { clientCommand } from "../../shared/client-command.ts";
-import { flag } from "../../shared/command.ts";
+import { booleanFlag } from "../../shared/command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
 import { successResult } from "../../shared/result.ts";
 import { resolveServerId } from "../../shared/named-member.ts";
@@ -10,7 +10,7 @@ export const stopServerCommand = clientCommand({
   details:
     "The server stays a member of the cluster and keeps its files. A leader first transfers leadership.",
   arguments: { id: MEMBER_ARGUMENT },
-  options: { kill: flag("End the process at once, as a crash would") },
+  options: { kill: booleanFlag("End the process at once, as a crash would") },
   defaultTimeoutSeconds: 20,
   examples: ["stop-server 2", "stop-server 0 --kill"],
   async run({ id: given, kill, frontend }) {

@@ -12,7 +12,7 @@ import { clusterStatus } from "./status.ts";
  * The timeout for each address after the first. It is short, so that an unresponsive address does not use up the
  * command's timeout.
  */
-const SECONDARY_ADDRESS_TIMEOUT_MS = 3000;
+const NON_FIRST_ADDRESS_TIMEOUT_MS = 3000;
 
 interface ConnectionSettings {
   /** The addresses to ask. The first is known to respond. */
@@ -40,7 +40,7 @@ export async function surveyEndpoints({
 }: ConnectionSettings): Promise<EndpointSurvey> {
   const outcomes = await askAll(addresses, async (address) => {
     const timeoutMs =
-      address === addresses[0] ? timeout : Math.min(timeout / 2, SECONDARY_ADDRESS_TIMEOUT_MS);
+      address === addresses[0] ? timeout : Math.min(timeout / 2, NON_FIRST_ADDRESS_TIMEOUT_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
     const status = await clusterStatus(frontend, address, tlsFiles);
     const problems = certificateWarnings(status).map(([kind, text]) =>

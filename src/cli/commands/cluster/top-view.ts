@@ -2,7 +2,7 @@
 import type { ClientLoad, LoadFigures, MemberLoad, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
 import { formatZonedTime } from "../../../backup/undo/past-point.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 
 /** The terminal's size. Infinity means unlimited. */
 export interface TerminalSize {
@@ -18,31 +18,35 @@ interface LoadRow {
 
 interface Column {
   readonly heading: string;
-  /** In a narrow terminal, columns that show only zeros are dropped first, and then those with the highest `dropPriority`. */
-  readonly dropPriority: number;
+  /** In a narrow terminal, columns that show only zeros are dropped first, and then those with the highest `importanceRank`. */
+  readonly importanceRank: number;
   readonly formatCell: (load: LoadFigures, reply: TopReply) => string;
 }
 
 const perSecondFormatter =
   (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["formatCell"] =>
   (load, { windowMs }) =>
-    `${compactNumber((1000 * load[field]) / windowMs)}${unit}`;
+    `${formatWithSiSuffix((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
-  { heading: "LOAD", dropPriority: 0, formatCell: loadShareText },
-  { heading: "CALLS", dropPriority: 1, formatCell: perSecondFormatter("calls") },
-  { heading: "WRITES", dropPriority: 3, formatCell: perSecondFormatter("writes") },
-  { heading: "EVENTS", dropPriority: 9, formatCell: perSecondFormatter("events") },
-  { heading: "IN", dropPriority: 5, formatCell: perSecondFormatter("bytesIn", "B") },
-  { heading: "OUT", dropPriority: 4, formatCell: perSecondFormatter("bytesOut", "B") },
+  { heading: "LOAD", importanceRank: 0, formatCell: loadShareText },
+  { heading: "CALLS", importanceRank: 1, formatCell: perSecondFormatter("calls") },
+  { heading: "WRITES", importanceRank: 3, formatCell: perSecondFormatter("writes") },
+  { heading: "EVENTS", importanceRank: 9, formatCell: perSecondFormatter("events") },
+  { heading: "IN", importanceRank: 5, formatCell: perSecondFormatter("bytesIn", "B") },
+  { heading: "OUT", importanceRank: 4, formatCell: perSecondFormatter("bytesOut", "B") },
   {
     heading: "TIME",
-    dropPriority: 7,
+    importanceRank: 7,
     formatCell: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs),
   },
-  { heading: "ERRORS", dropPriority: 2, formatCell: perSecondFormatter("errors") },
-  { heading: "WATCHES", dropPriority: 8, formatCell: ({ watches }) => compactNumber(watches) },
-  { heading: "LAGGING", dropPriority: 6, formatCell: ({ laggingWatches }) => compactNumber(laggingWatches) },
+  { heading: "ERRORS", importanceRank: 2, formatCell: perSecondFormatter("errors") },
+  { heading: "WATCHES", importanceRank: 8, formatCell: ({ watches }) => formatWithSiSuffix(watches) },
+  {
+    heading: "LAGGING",
+    importanceRank: 6,
+    formatCell: ({ laggingWatches }) => formatWithSiSuffix(laggingWatches),
+  },
 ];
 
 /**
@@ -50,12 +54,12 @@ const COLUMNS: readonly Column[] = [
  * dropped to make room for both.
  */
 const RESERVED_NAME_WIDTH = 26;
-const RESERVED_EXAMPLE_CALL_WIDTH = 18;
+const WIDTH_RESERVED_FOR_TYPICAL_CALL = 18;
 /**
  * In a narrow terminal, numeric columns are dropped to fit a client's most typical call, until this many remain. More
  * are dropped only to fit the name.
  */
-const MIN_COLUMNS_BESIDE_EXAMPLE = 4;
+const MIN_COLUMNS_BESIDE_TYPICAL_CALL = 4;
 const MAX_HOST_ROWS = 5;
 
 export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: string = "UTC"): string {
@@ -69,9 +73,9 @@ export function formatTopTables(reply: TopReply, screen: TerminalSize, zone: str
       : [`The minute from ${formatZonedTime(reply.atMs, zone).replace(".000", "")}`]),
     `${members.length - missing.length} of ${members.length} members, per second over ${(windowMs / 1000).toFixed(1)} s` +
       (hasEstimates ? ", ~ marks estimates" : ""),
-    ...missing.map((member) => printable(`missing: ${memberName(member)}: ${member.error}`)),
+    ...missing.map((member) => escapeUnprintable(`missing: ${memberName(member)}: ${member.error}`)),
     ...partial.map((member) =>
-      printable(`partial: ${memberName(member)} has recorded ${durationText(member.windowMs ?? 0)}`),
+      escapeUnprintable(`partial: ${memberName(member)} has recorded ${durationText(member.windowMs ?? 0)}`),
     ),
   ];
   // Show the table of hosts only if it differs from the table of clients, as when one host has several connections.
@@ -114,18 +118,18 @@ function tableLines(
   const isZero = ({ formatCell }: Column): number =>
     Number(all.every(({ load }) => !/[1-9]/.test(formatCell(load, reply))));
   for (const dropped of COLUMNS.slice(1).toSorted(
-    (a, b) => isZero(b) - isZero(a) || b.dropPriority - a.dropPriority,
+    (a, b) => isZero(b) - isZero(a) || b.importanceRank - a.importanceRank,
   )) {
     if (
       freeWidth() >=
-      leastWidth + (columns.length > MIN_COLUMNS_BESIDE_EXAMPLE ? RESERVED_EXAMPLE_CALL_WIDTH : 0)
+      leastWidth + (columns.length > MIN_COLUMNS_BESIDE_TYPICAL_CALL ? WIDTH_RESERVED_FOR_TYPICAL_CALL : 0)
     )
       break;
     columns = columns.filter(({ column }) => column !== dropped);
   }
   const nameWidth = Math.max(
     1,
-    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - RESERVED_EXAMPLE_CALL_WIDTH)),
+    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - WIDTH_RESERVED_FOR_TYPICAL_CALL)),
   );
   const line = (name: string, text: (column: Column) => string, example = ""): string => {
     const cut = truncateToWidth(name, nameWidth);
@@ -144,8 +148,8 @@ function tableLines(
 
 function clientRow(client: ClientLoad): LoadRow {
   const { user, load, method, key } = client;
-  const name = printable(`${clientAddressText(client)} ${user}`.trimEnd());
-  return { name, load, exampleCall: `${printable(method)} ${keyToText(key)}` };
+  const name = escapeUnprintable(`${clientAddressText(client)} ${user}`.trimEnd());
+  return { name, load, exampleCall: `${escapeUnprintable(method)} ${keyToText(key)}` };
 }
 
 function prefixRow({ prefix, load, isRest, isNested }: PrefixLoad): LoadRow {
@@ -159,7 +163,15 @@ function clientAddressText({ address, port }: ClientLoad): string {
   return `${address.includes(":") ? `[${address}]` : address}:${port}`;
 }
 
-export function topJson({ atMs, windowMs, total, clients, hosts, prefixes, members }: TopReply): object {
+export function topReplyToJson({
+  atMs,
+  windowMs,
+  total,
+  clients,
+  hosts,
+  prefixes,
+  members,
+}: TopReply): object {
   const figures = ({ timeUs, ...load }: LoadFigures): object => ({
     share: total.cost === 0 ? 0 : Number((load.cost / total.cost).toFixed(4)),
     ...load,
@@ -201,7 +213,7 @@ function loadShareText({ cost, isEstimate }: LoadFigures, { total }: TopReply): 
 }
 
 /** Formats a number with at most three digits and a suffix such as k or M. */
-function compactNumber(value: number): string {
+function formatWithSiSuffix(value: number): string {
   const power = Math.max(0, Math.min(4, Math.floor(Math.log10(value / 0.9995) / 3)));
   const scaled = value / 1000 ** power;
   const digits = Number(scaled.toFixed(scaled < 10 ? 1 : 0));
@@ -209,7 +221,7 @@ function compactNumber(value: number): string {
 }
 
 function durationText(ms: number): string {
-  return ms < 999.5 ? `${compactNumber(ms)}ms` : `${compactNumber(ms / 1000)}s`;
+  return ms < 999.5 ? `${formatWithSiSuffix(ms)}ms` : `${formatWithSiSuffix(ms / 1000)}s`;
 }
 
 /** Truncates text to `width` terminal columns. Wide characters count as two columns. */

@@ -5,15 +5,15 @@ import { integerReader } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
-import { nativeRpc } from "../../../net/rpc-client.ts";
+import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
-import { MAX_TOP_ROWS, MAX_TOP_SAMPLING_SECONDS } from "../../../net/wire/arguments.ts";
+import { TOP_COMMAND_MAX_ROWS, TOP_COMMAND_MAX_SAMPLING_SECONDS } from "../../../net/wire/arguments.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { flag, option } from "../../shared/command.ts";
+import { booleanFlag, option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { printNotice, printText, markTrustedEscapeCodes, printData } from "../../shared/terminal.ts";
 import { pastTimeReader, timeoutMsReader } from "../../shared/values.ts";
-import { topJson, formatTopTables, type TerminalSize } from "./top-view.ts";
+import { topReplyToJson, formatTopTables, type TerminalSize } from "./top-view.ts";
 
 /** Escape codes that enter and leave the alternate screen, with the cursor and line wrapping off. */
 const ENTER_ALTERNATE_SCREEN = markTrustedEscapeCodes("\u001B[?1049h\u001B[?25l\u001B[?7l");
@@ -32,7 +32,7 @@ export const topCommand = clientCommand({
     "except for WATCHES and LAGGING. TIME includes waiting. A ~ marks a row whose figures are estimates. q or Ctrl-C ends it. " +
     "With --json, each update is one line, with sums over the window. It needs root.",
   options: {
-    once: flag("Print the tables once, and exit"),
+    once: booleanFlag("Print the tables once, and exit"),
     at: option(
       "TIME",
       pastTimeReader,
@@ -41,11 +41,11 @@ export const topCommand = clientCommand({
     interval: option("TIME", timeoutMsReader, "The time between two updates", "1"),
     window: option(
       "SECONDS",
-      integerReader(1, MAX_TOP_SAMPLING_SECONDS),
+      integerReader(1, TOP_COMMAND_MAX_SAMPLING_SECONDS),
       "How far to look back, without --at",
       "5",
     ),
-    limit: option("ROWS", integerReader(1, MAX_TOP_ROWS), "The most rows of each table", "20"),
+    limit: option("ROWS", integerReader(1, TOP_COMMAND_MAX_ROWS), "The most rows of each table", "20"),
   },
   loginUnavailableAdvice:
     "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
@@ -54,7 +54,7 @@ export const topCommand = clientCommand({
   async run({ once, at, interval, window, limit, json, address, timeout, dialer }) {
     const ask = async (connection: FrontendConnection): Promise<TopReply> => {
       try {
-        const rpc = nativeRpc("Load", "Top");
+        const rpc = nativeRpcDescriptor("Load", "Top");
         return await connection.call(rpc, { seconds: window, limit, atMs: at?.timeMs });
       } catch (error) {
         throw isUnimplemented(error) ? serverTooOldError(address, "its load") : error;
@@ -67,7 +67,7 @@ export const topCommand = clientCommand({
       if (at !== null && reply.atMs === undefined) throw serverTooOldError(address, "past load");
       return successResult(
         formatTopTables(reply, { ...screenSize(), rows: Infinity }, at?.zone),
-        topJson(reply),
+        topReplyToJson(reply),
       );
     }
     return {
@@ -149,7 +149,7 @@ async function keepRefreshingDisplay(
       if (isLive) return printText(`${CLEAR_SCREEN}${line}`);
       return printNotice(line).then(() => true);
     }
-    if (json) return printData(`${JSON.stringify(topJson(reply))}\n`);
+    if (json) return printData(`${JSON.stringify(topReplyToJson(reply))}\n`);
     if (isLive) return printText(`${CLEAR_SCREEN}${formatTopTables(reply, screenSize())}`);
     return printText(`${formatTopTables(reply, { ...screenSize(), rows: Infinity })}\n\n`);
   };

@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { serverIdReader } from "../../../base/config/value-reader.ts";
-import { decodeText } from "../../../base/text.ts";
+import { decodeWtf8 } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
@@ -24,7 +24,7 @@ export const transferLeadershipCommand = clientCommand({
   async run({ to: given, frontend }) {
     const to = given === null ? null : await resolveServerId(frontend, given);
     const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
-    const leaderId = serverIdReader.read(decodeText(value) ?? "");
+    const leaderId = serverIdReader.read(decodeWtf8(value) ?? "");
     const leader = leaderId === null ? "another server" : `server ${leaderId}`;
     if (to !== null && leaderId !== to) {
       throw new RaftKvError("failedPrecondition", `${leader} became the leader, not server ${to}: try again`);

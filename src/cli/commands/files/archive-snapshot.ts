@@ -1,5 +1,5 @@
 import { crc32 } from "node:zlib";
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { openArchivedState } from "../../../backup/archive/archived-state.ts";
 import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
@@ -28,7 +28,7 @@ export async function saveArchivedState(
   const { header, machine, appliedPosition } = archived.replay;
   let [bytes, checksum] = [0, 0];
   async function* chunks(): AsyncGenerator<Uint8Array> {
-    for (const chunk of streamEtcdSnapshot(header, machine.freezeWithHistory())) {
+    for (const chunk of streamEtcdSnapshot(header, machine.openFrozenViewWithHistory())) {
       reading.onProgress?.(`writing the snapshot: ${Math.floor(bytes / 2 ** 20)} MiB`);
       if (chunk === null) continue;
       [bytes, checksum] = [bytes + chunk.bytes.length, crc32(chunk.bytes, checksum)];
@@ -40,7 +40,7 @@ export async function saveArchivedState(
     ...archived.warnings,
     ...(users.length === 0
       ? []
-      : [`these users need a new password to log in to etcd: ${printable(users.join(", "))}`]),
+      : [`these users need a new password to log in to etcd: ${escapeUnprintable(users.join(", "))}`]),
     ...(await writeBackup(fs, file, chunks())),
   ];
   const { clusterId, position } = header;

@@ -12,7 +12,7 @@ import { writeOutputFile } from "../../../backup/output-file.ts";
 import { printData } from "../../shared/terminal.ts";
 
 /** These patterns match the data files of RaftKV and etcd, which a backup must never overwrite. */
-const PROTECTED_FILE_NAME_PATTERN =
+const NEVER_OVERWRITE_NAME_PATTERN =
   /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
 const FILE_IN_SERVER_DIR_PATTERN = /^(.*\/server_\d+)\/[^/]+$/;
 const ETCD_FILE_PATTERN = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
@@ -84,6 +84,6 @@ async function isServerDataFile(fs: FileSystem, file: string): Promise<boolean> 
   const serverDirectory = FILE_IN_SERVER_DIR_PATTERN.exec(path)?.[1];
   if (ETCD_FILE_PATTERN.test(path) || (serverDirectory !== undefined && fs.exists(`${serverDirectory}/lock`)))
     return true;
-  if (!PROTECTED_FILE_NAME_PATTERN.test(basename(path))) return false;
+  if (!NEVER_OVERWRITE_NAME_PATTERN.test(basename(path))) return false;
   return (await readdir(dirname(path))).some((name) => serverIdOfStateFile(name) !== null);
 }

@@ -1,13 +1,13 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../base/errors.ts";
-import { openDirectoryBackup } from "../../../engine/storage/snapshot/directory-backup.ts";
+import { openStoppedServerForBackup } from "../../../engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { findBestSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 
-/** Runs `snapshot save --data-dir`. Errors from `findBestSurvivor`, `openDirectoryBackup` and `writeBackup` propagate. */
+/** Runs `snapshot save --data-dir`. Errors from `findBestSurvivor`, `openStoppedServerForBackup` and `writeBackup` propagate. */
 export async function saveSnapshotFromDataDir(
   fs: FileSystem,
   directory: string,
@@ -15,7 +15,7 @@ export async function saveSnapshotFromDataDir(
   signal: AbortSignal,
 ): Promise<FinishedResult> {
   const { id: serverId, unreadableServerReasons } = await findBestSurvivor(fs, directory);
-  await using backup = await openDirectoryBackup(fs, directory, serverId);
+  await using backup = await openStoppedServerForBackup(fs, directory, serverId);
   let [bytes, checksum] = [0, 0];
   async function* counted(): AsyncGenerator<Uint8Array> {
     for await (const chunk of backup.chunks()) {

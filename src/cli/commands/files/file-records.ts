@@ -9,16 +9,16 @@ import { REDACTED_TEXT } from "../../../backup/inspection.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
 import {
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   CORRUPT_MARKER_FILE,
   END_MARK_FILE,
   isSegmentFile,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   STATE_COPY_FILE,
   serverIdOfStateFile,
   EVENTS_FILE,
-  PEER_HINT_FILE,
+  LAST_KNOWN_PEERS_FILE,
   METRIC_SERIES_FILE,
 } from "../../../engine/storage/server-files.ts";
 import { readFileInChunks, readLinesWithOffsets } from "../../../engine/storage/snapshot/snapshot-file.ts";
@@ -32,10 +32,10 @@ const TEXT_RECORD_FILE_NAMES = new Set([
   CLEAN_STOP_FILE,
   END_MARK_FILE,
   CORRUPT_MARKER_FILE,
-  RETIRED_MARKER_FILE,
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
-  PEER_HINT_FILE,
+  LAST_KNOWN_PEERS_FILE,
   EVENTS_FILE,
   METRIC_SERIES_FILE,
   "lock",

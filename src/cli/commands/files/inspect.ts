@@ -1,11 +1,11 @@
 import { stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
-import { defined, unreachable } from "../../../base/assert.ts";
+import { requireDefined, unreachable } from "../../../base/assert.ts";
 import { nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { NON_BCRYPT_USERS_WARNING } from "../../../engine/kv/auth/password-hash.ts";
 import {
   findCurrentCheckpoint,
-  toFileFault,
+  toUnusableFileReason,
   inspectCheckpoint,
   inspectLog,
   inspectSegments,
@@ -13,7 +13,12 @@ import {
   type Checkpoint,
   type LogInspection,
 } from "../../../backup/inspection.ts";
-import type { FileFault, FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
+import type {
+  UnusableFileReason,
+  FileContent,
+  ServerInspection,
+  StartupPrediction,
+} from "../../../backup/inspection.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -22,14 +27,14 @@ import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./file-records.ts";
-import { resolveFileOrStdin } from "../../../backup/backup-input.ts";
-import { argument, command } from "../../shared/command.ts";
+import { useFileOrSpoolStdin } from "../../../backup/backup-input.ts";
+import { argument, defineCommand } from "../../shared/command.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printAll, printData } from "../../shared/terminal.ts";
 import { filePathReader } from "../../shared/values.ts";
 
-export const inspectCommand = command({
+export const inspectCommand = defineCommand({
   name: "inspect",
   summary: "Check a state directory or a backup for damage, or print a file of a server as JSON",
   details:
@@ -49,7 +54,7 @@ export const inspectCommand = command({
     "inspect raft_state/server_0/segment-00000001.values",
   ],
   async run({ path: name, json }) {
-    await using input = await resolveFileOrStdin(name);
+    await using input = await useFileOrSpoolStdin(name);
     const { path } = input;
     const fs = new OsFileSystem();
     if ((await stat(path)).isDirectory()) {
@@ -66,10 +71,10 @@ export const inspectCommand = command({
       return showCheckpoint(fs, checkpoint);
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
-    if (content === null) await refuseOrphanCheckpoint(fs, path);
+    if (content === null) await refuseCheckpointWithoutStateFile(fs, path);
     const text =
       content === null
-        ? faultLine(defined(damage, `${path} has neither content nor damage`))
+        ? faultLine(requireDefined(damage, `${path} has neither content nor damage`))
         : `${name}: ${describeFileContent(content)}; not damaged`;
     const users = content?.kind === "snapshot" ? content.usersWithoutBcrypt : undefined;
     const advice = users === undefined ? "" : `\n${NON_BCRYPT_USERS_WARNING}: ${JSON.stringify(users)}`;
@@ -81,7 +86,7 @@ export const inspectCommand = command({
  * Throws if `path` is a checkpoint that no state file refers to. Without the state file, the checkpoint's segments
  * cannot be loaded, so `raftkv inspect` would misreport it as a truncated backup.
  */
-async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<void> {
+async function refuseCheckpointWithoutStateFile(fs: FileSystem, path: string): Promise<void> {
   const directory = dirname(resolve(path));
   if (snapshotIndexOf(basename(path)) === null || serverIdOfStateFile(`${basename(directory)}.json`) === null)
     return;
@@ -93,12 +98,12 @@ async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<voi
 }
 
 async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedResult> {
-  await printAll(logOutputChunks(log, asJson), printData);
+  await printAll(formatLogEntriesInChunks(log, asJson), printData);
   return damageToCliResult(log.damage);
 }
 
 /** Yields the log as text: one line for each entry, or one JSON document with --json. */
-function* logOutputChunks({ entries, damage }: LogInspection, asJson: boolean): Generator<string> {
+function* formatLogEntriesInChunks({ entries, damage }: LogInspection, asJson: boolean): Generator<string> {
   const separator = asJson ? "," : "\n";
   if (asJson) yield '{"entries":[';
   for (const [at, entry] of entries.entries())
@@ -108,12 +113,12 @@ function* logOutputChunks({ entries, damage }: LogInspection, asJson: boolean): 
 
 /** Prints each record on a line as it is read. With --json, damage is reported in a final line. */
 async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<FinishedResult> {
-  const damage = await printAll(jsonLines(records), printData).then(() => null, toFileFault);
+  const damage = await printAll(jsonLines(records), printData).then(() => null, toUnusableFileReason);
   if (asJson && damage !== null) await printData(`${stringifyWithBigints({ damage })}\n`);
   return damageToCliResult(damage);
 }
 
-function damageToCliResult(damage: FileFault | null): FinishedResult {
+function damageToCliResult(damage: UnusableFileReason | null): FinishedResult {
   const stderr = damage === null ? null : faultLine(damage);
   return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
 }
@@ -131,7 +136,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<F
   const stdout = content === null ? null : records.map(stringifyWithBigints).join("\n");
   const stderr =
     content === null || damage !== null
-      ? faultLine(defined(damage, `${path} has neither content nor damage`))
+      ? faultLine(requireDefined(damage, `${path} has neither content nor damage`))
       : `${path}: ${describeFileContent(content)}; not damaged`;
   return {
     kind: "done",
@@ -145,7 +150,7 @@ function stringifyWithBigints(value: object): string {
   return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
 }
 
-function faultLine({ code, message }: FileFault): string {
+function faultLine({ code, message }: UnusableFileReason): string {
   return `${code}: ${message}`;
 }
 
@@ -196,7 +201,7 @@ function serverInspectionLines(
   return [`server ${serverId}: ${startOutcomeText(start)}`, ...details.map((line) => `  ${line}`)];
 }
 
-function startOutcomeText(start: StartOutcome): string {
+function startOutcomeText(start: StartupPrediction): string {
   switch (start.kind) {
     case "starts":
       return "would start";

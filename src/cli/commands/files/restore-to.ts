@@ -14,30 +14,30 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { streamEtcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { Dialer } from "../../../net/dialer.ts";
-import { clientTls } from "../../../net/tls.ts";
+import { loadClientTls } from "../../../net/tls.ts";
 import { sendBackupWhenRequested } from "../../../server/lifecycle/steps/restore-transfer.ts";
-import { detectArchiveSource, type RestoreFlagValues } from "../../shared/archive/restore-options.ts";
+import { detectArchiveToRestore, type RestoreFlagValues } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { UsageError, type Service } from "../../shared/result.ts";
-import { filePathReader, anyTextReader, dialAddressesReader } from "../../shared/values.ts";
+import { filePathReader, verbatimTextReader, dialAddressesReader } from "../../shared/values.ts";
 import { refusePodFromOtherNamespace } from "../../kubernetes/copied-pod.ts";
 
-export const RESTORE_TO_OPTIONS = {
+export const REMOTE_RESTORE_OPTIONS = {
   to: option(
     "ADDRESS",
     dialAddressesReader,
     "Instead of DIRECTORY: keep running, and send the data to the peer port of a StatefulSet's first member when it waits for --order",
   ),
-  order: option("ID:restore", anyTextReader, "With --to: the order that the members have"),
+  order: option("ID:restore", verbatimTextReader, "With --to: the order that the members have"),
   tls: option("DIRECTORY", filePathReader, "With --to: the files ca.crt, tls.crt and tls.key of a member"),
   "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
 };
 
-type RestoreToFlagValues = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreFlagValues;
+type RemoteRestoreFlagValues = ValuesOf<typeof REMOTE_RESTORE_OPTIONS> & RestoreFlagValues;
 
 /** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
-export function restoreSenderService(source: string, values: RestoreToFlagValues): Service {
+export function createRemoteRestoreService(source: string, values: RemoteRestoreFlagValues): Service {
   const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
   const parsed = parseRecoveryOrder(order ?? "");
@@ -45,12 +45,14 @@ export function restoreSenderService(source: string, values: RestoreToFlagValues
   if (order === null || parsed?.kind !== "restore") throw new UsageError("--to needs --order ID:restore");
   if (tls === null) throw new UsageError("--to needs --tls, because only a member may send a backup");
   if (source === "-") throw new UsageError("--to may have to send the data again, so it cannot read stdin");
-  detectArchiveSource(source, values, "an archive");
+  detectArchiveToRestore(source, values, "an archive");
   refusePodFromOtherNamespace();
   configureLogging("info");
   const log = createLogger("restore");
   const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };
-  const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }));
+  const plain = new Dialer(
+    loadClientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
+  );
   const dialer = new Authenticator({ dialer: plain, secretPath: null }).privilegedDialer;
   const replaced = parsed.clusterId === NO_CLUSTER_ID ? null : parsed.clusterId;
   const read = (): AsyncIterable<Uint8Array> => readSnapshotChunks(source, values, replaced, log);
@@ -61,7 +63,7 @@ export function restoreSenderService(source: string, values: RestoreToFlagValues
       const stopping = new AbortController();
       const ended = Promise.withResolvers<void>();
       sendBackupWhenRequested(
-        { address, dialer, order, log, newTransferId: randomUUID, readBackup: read },
+        { receiverAddress: address, dialer, order, log, newTransferId: randomUUID, readBackup: read },
         stopping.signal,
       ).catch(ended.reject);
       const stop = async (): Promise<void> => {
@@ -79,11 +81,11 @@ export function restoreSenderService(source: string, values: RestoreToFlagValues
  */
 async function* readSnapshotChunks(
   source: string,
-  values: RestoreToFlagValues,
+  values: RemoteRestoreFlagValues,
   replaced: string | null,
   log: Logger,
 ): AsyncGenerator<Uint8Array> {
-  const archive = detectArchiveSource(source, values, "an archive");
+  const archive = detectArchiveToRestore(source, values, "an archive");
   if (archive === null) {
     const fs = new OsFileSystem();
     if (!fs.exists(source)) throw new RaftKvError("io", `${source} does not exist`);
@@ -96,6 +98,6 @@ async function* readSnapshotChunks(
   log.info(`sending cluster ${header.clusterId} at ${archivePositionText(appliedPosition)}`, {
     keys: machine.keyCount,
   });
-  for (const chunk of streamEtcdSnapshot(header, machine.freezeWithHistory()))
+  for (const chunk of streamEtcdSnapshot(header, machine.openFrozenViewWithHistory()))
     if (chunk !== null) yield chunk.bytes;
 }

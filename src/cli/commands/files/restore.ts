@@ -28,7 +28,7 @@ import { NO_INHERITED_ETCD_IDS } from "../../../engine/storage/member-ids.ts";
 
 export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warnings"> {
   readonly clusterId: string;
-  readonly position: LogPosition;
+  readonly logPosition: LogPosition;
   readonly keys: number;
   readonly revision: number;
 }
@@ -57,7 +57,7 @@ export async function restoreClusterFiles(
     const clusterId = await writeNewClusterFiles(fs, content, stateDir, servers);
     const { keyCount: keys, revision } = content.state.store;
     const { info, archived, warnings } = content;
-    return { clusterId, position: info.position, keys, revision, archived, warnings };
+    return { clusterId, logPosition: info.position, keys, revision, archived, warnings };
   } catch (error) {
     await cleanUpAfterFailedRestore(fs, stateDir, isNew).catch(() => {});
     throw error;
@@ -101,7 +101,7 @@ async function writeNewClusterFiles(
     for (const { id: serverId } of members) {
       await createServerStorage(fs, stateDir, { ...cluster, serverId }, beginning);
     }
-    if (!auth.isInitial) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, auth);
+    if (!auth.hasNeverChanged) await saveUsers(fs, stateDir, { clusterId, serverId: 0 }, auth);
     await writeClusterRecord(fs, stateDir, { state: "started", clusterId, members });
     return clusterId;
   } catch (error) {

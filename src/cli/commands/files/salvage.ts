@@ -9,17 +9,21 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
+import {
+  decodeStateFile,
+  type StateFileContent,
+  readCopyOfStateFile,
+} from "../../../engine/storage/state-file.ts";
 import { backupSummaryOutput, outputDisplayName, writeBackup } from "./backup-output.ts";
 import { exportStoreAsJsonLines } from "../../../backup/export.ts";
 import { joinIntoTextChunks } from "../../../backup/text-chunks.ts";
-import { argument, command } from "../../shared/command.ts";
+import { argument, defineCommand } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
 import { readRequiredFile, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
 
-export const salvageCommand = command({
+export const salvageCommand = defineCommand({
   name: "salvage",
   summary: "Export the intact keys from the files of a stopped server that has damaged values",
   details:
@@ -35,19 +39,23 @@ export const salvageCommand = command({
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
-    const { state, snapshotDamage } = await chooseLatestReadableFiles(
+    const { stateFileContent, snapshotDamage } = await chooseLatestReadableFiles(
       fs,
       directory,
       await readStateFileOrCopy(fs, server, directory),
     );
     const machine = new KvStateMachine();
     const content =
-      state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
+      stateFileContent.snapshot === null
+        ? null
+        : await readSnapshotFile(fs, `${directory}/${stateFileContent.snapshot}`);
     const segments =
-      content === null ? [] : await loadCheckpoint(fs, directory, content, state.segments ?? [], -1);
-    if (content === null) machine.setInitialClusterVersion(state.identity.firstVersion);
+      content === null
+        ? []
+        : await loadCheckpoint(fs, directory, content, stateFileContent.segments ?? [], -1);
+    if (content === null) machine.setInitialClusterVersion(stateFileContent.identity.firstVersion);
     else machine.restore(content.state);
-    const replayDamage = await replayLogUntilDamage(fs, directory, state, machine);
+    const replayDamage = await replayLogUntilDamage(fs, directory, stateFileContent, machine);
     const logDamage =
       snapshotDamage === null
         ? replayDamage
@@ -81,12 +89,16 @@ export const salvageCommand = command({
 });
 
 /** Reads the state file, falling back to its copy if it is damaged or missing. */
-async function readStateFileOrCopy(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
+async function readStateFileOrCopy(
+  fs: FileSystem,
+  path: string,
+  directory: string,
+): Promise<StateFileContent> {
   try {
     if (!fs.exists(path)) throw corruptFileError(path, null, "there is no such file, and no copy of it");
     return decodeStateFile(path, await readRequiredFile(fs, path));
   } catch (error) {
-    const copy = isCorruptionError(error) ? await readStateCopy(fs, directory) : null;
+    const copy = isCorruptionError(error) ? await readCopyOfStateFile(fs, directory) : null;
     if (copy === null) throw error;
     return copy;
   }
@@ -99,7 +111,7 @@ async function readStateFileOrCopy(fs: FileSystem, path: string, directory: stri
 async function replayLogUntilDamage(
   fs: FileSystem,
   directory: string,
-  state: ServerState,
+  state: StateFileContent,
   machine: KvStateMachine,
 ): Promise<string | null> {
   try {

@@ -4,14 +4,14 @@ import { crc32 } from "node:zlib";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { parseStamp } from "../../../engine/kv/history/author.ts";
 import { StampBlock } from "../../../engine/kv/store/stamp-block.ts";
-import { isStampRecord } from "../../../engine/kv/store/stamps.ts";
+import { holdsRevisionStampBlock } from "../../../engine/kv/store/stamps.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isDeadRecord, keyRecords, type StreamedKeyRecord } from "../../../backup/key-records.ts";
+import { isDeadRecord, parseSegmentKeysFile, type StreamedKeyRecord } from "../../../backup/key-records.ts";
 import { findCurrentCheckpoint } from "../../../backup/inspection.ts";
 import { corruptFileError } from "../../../engine/storage/refusal.ts";
-import { openFilePart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
+import { openFileFromOffset, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
 import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
+import { isStagedStandbyChunk } from "../../../engine/kv/standby/staged-parts.ts";
 
 /** Caps a key or value length, so that a damaged length cannot exhaust memory. No request is this large. */
 const MAX_KEY_OR_VALUE_BYTES = 16 * 1024 * 1024;
@@ -25,7 +25,7 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
   const keysPath = path.replace(/values$/, "keys");
   const number = Number(/\d+/.exec(basename(path)));
   const info = (await findCurrentCheckpoint(fs, dirname(path)))?.segments.get(number) ?? null;
-  const values = path === keysPath ? null : await openFilePart(fs, path, 0);
+  const values = path === keysPath ? null : await openFileFromOffset(fs, path, 0);
   let [record, offset] = [0, 0];
   let damagedAt: number | null = null;
   try {
@@ -33,10 +33,10 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
       const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = header;
       const isCovered = info !== null && record < info.recordCount;
       const dead = isCovered ? isDeadRecord(info, record) : null;
-      const hasStamps = key === "" && isStampRecord(header);
+      const hasStamps = key === "" && holdsRevisionStampBlock(header);
       const fields = hasStamps
         ? { record, stampsUpTo: modRevision, dead }
-        : isStagedRecord(header)
+        : isStagedStandbyChunk(header)
           ? { record, staged: true, dead }
           : { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
       if (values === null) yield { ...fields, valueOffset: offset, valueLength, valueChecksum };
@@ -58,7 +58,7 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
     await values?.file.close();
   }
   if (info !== null) {
-    const keys = await openFilePart(fs, keysPath, info.keys.size);
+    const keys = await openFileFromOffset(fs, keysPath, info.keys.size);
     await verifyPart(keys, info.keys).finally(() => keys.file.close());
   }
   if (damagedAt !== null) throw corruptFileError(path, damagedAt, "a value is damaged");
@@ -72,6 +72,6 @@ export function decodeRevisionStamps(block: Buffer): readonly object[] {
 }
 
 async function* readKeyRecords(fs: FileSystem, path: string): AsyncGenerator<StreamedKeyRecord> {
-  for await (const records of keyRecords(path, readFileInChunks(fs, path), MAX_KEY_OR_VALUE_BYTES))
+  for await (const records of parseSegmentKeysFile(path, readFileInChunks(fs, path), MAX_KEY_OR_VALUE_BYTES))
     yield* records;
 }

@@ -1,6 +1,6 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
-import { resolveFileOrStdin } from "../../../backup/backup-input.ts";
+import { useFileOrSpoolStdin } from "../../../backup/backup-input.ts";
 import { backupSummaryOutput, isStdout, outputDisplayName, writeBackup } from "./backup-output.ts";
 import { dirname, resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
@@ -11,21 +11,21 @@ import {
   lazyArchiveSource,
   archiveReadContextForCli,
   RESTORE_OPTIONS,
-  detectArchiveSource,
+  detectArchiveToRestore,
 } from "../../shared/archive/restore-options.ts";
 import { saveArchivedState } from "./archive-snapshot.ts";
 import { saveSnapshotFromDataDir } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreClusterFiles } from "./restore.ts";
-import { RESTORE_TO_OPTIONS, restoreSenderService } from "./restore-to.ts";
+import { REMOTE_RESTORE_OPTIONS, createRemoteRestoreService } from "./restore-to.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import { countLiveKeys, openLiveKeyReader } from "../../../backup/present-keys.ts";
+import { countLiveKeys, openSnapshotKeyReader } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, command, option, optionalArgument } from "../../shared/command.ts";
+import { argument, defineCommand, option, optionalArgument } from "../../shared/command.ts";
 import { ProgressLine, withByteProgress } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
@@ -73,7 +73,9 @@ export const snapshotSaveCommand = clientCommand({
           `${s3Flag} needs --from s3://BUCKET/PREFIX. The snapshot is saved to a local file`,
         );
       const archive =
-        from === null ? detectArchiveSource(null, values, "--from ARCHIVE") : lazyArchiveSource(from, values);
+        from === null
+          ? detectArchiveToRestore(null, values, "--from ARCHIVE")
+          : lazyArchiveSource(from, values);
       if (archive !== null) return saveArchivedState(new OsFileSystem(), archive, file, signal);
       if (directory !== null) return saveSnapshotFromDataDir(new OsFileSystem(), directory, file, signal);
       using frontend = new FrontendClient(address, timeout, dialer);
@@ -87,7 +89,7 @@ export const snapshotSaveCommand = clientCommand({
       const text = `saved the state at entry ${position.index} to ${outputDisplayName(file)}, ${totalBytes} bytes`;
       // Count the keys only for --json, because counting has to sort all keys.
       await using saved =
-        json && !isStdout(file) ? await openLiveKeyReader(new OsFileSystem(), file, dirname(file)) : null;
+        json && !isStdout(file) ? await openSnapshotKeyReader(new OsFileSystem(), file, dirname(file)) : null;
       const { serverId, isLinearizable } = snapshot;
       const warning = `the cluster has no leader, so the file has what server ${serverId} has applied. It may lack acknowledged writes. With --data-dir, it also gets the rest of a stopped server's log`;
       const fields = {
@@ -106,7 +108,7 @@ export const snapshotSaveCommand = clientCommand({
   }),
 });
 
-export const snapshotRestoreCommand = command({
+export const snapshotRestoreCommand = defineCommand({
   name: "snapshot restore",
   summary: "Create a new cluster with the data of a saved snapshot, or of an archive",
   details:
@@ -126,7 +128,7 @@ export const snapshotRestoreCommand = command({
     servers: option("N", integerReader(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
     ...REVISION_BUMP_OPTIONS,
     ...RESTORE_OPTIONS,
-    ...RESTORE_TO_OPTIONS,
+    ...REMOTE_RESTORE_OPTIONS,
   },
   examples: [
     "snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted",
@@ -136,7 +138,7 @@ export const snapshotRestoreCommand = command({
     const bump = revisionBumpFromFlags(flags);
     if (flags.to !== null) {
       if (directory === null && bump === 0 && !("servers" in flags.given))
-        return restoreSenderService(file, flags);
+        return createRemoteRestoreService(file, flags);
       throw new UsageError(
         "--to excludes DIRECTORY, --servers and --bump-revision: the member decides those",
       );
@@ -144,8 +146,8 @@ export const snapshotRestoreCommand = command({
     if (flags.order !== null || flags.tls !== null) throw new UsageError("--order and --tls need --to");
     if (directory === null)
       throw new UsageError("DIRECTORY is missing: raftkv snapshot restore FILE DIRECTORY");
-    const archive = detectArchiveSource(file, flags, "an archive");
-    await using input = await resolveFileOrStdin(file);
+    const archive = detectArchiveToRestore(file, flags, "an archive");
+    await using input = await useFileOrSpoolStdin(file);
     using line = new ProgressLine();
     const fs = new OsFileSystem();
     const open = (): Promise<RestoreSource> =>
@@ -154,7 +156,7 @@ export const snapshotRestoreCommand = command({
             line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
           )
         : openArchiveSource(archive, bump, archiveReadContextForCli(line));
-    const { clusterId, position, keys, revision, archived, ...restored } = await restoreClusterFiles(
+    const { clusterId, logPosition, keys, revision, archived, ...restored } = await restoreClusterFiles(
       fs,
       open,
       directory,
@@ -175,7 +177,7 @@ export const snapshotRestoreCommand = command({
       directory,
       clusterId,
       servers,
-      ...position,
+      ...logPosition,
       keys,
       revision,
       warning,

@@ -2,9 +2,9 @@ import { oneOf } from "../../../base/config/value-reader.ts";
 import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging } from "../../../base/observability/logger.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
-import { command, flag, option } from "../../shared/command.ts";
+import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { retentionSecondsReader } from "../../shared/values.ts";
-import { REPLICATION_OPTIONS, createFollowDependencies, SOURCE_ARGUMENT } from "./sides.ts";
+import { STANDBY_AGENT_OPTIONS, createFollowDependencies, SOURCE_ARGUMENT } from "./sides.ts";
 import { StandbyAgent } from "../../../standby/agent.ts";
 import { reloadStandbyFromSource } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
@@ -27,7 +27,7 @@ function startPeriodicGc(): void {
   }, GC_CHECK_INTERVAL_MS).unref();
 }
 
-export const followRunCommand = command({
+export const followRunCommand = defineCommand({
   name: "follow run",
   summary: "Keep a standby equal to a running etcd or RaftKV",
   details:
@@ -42,8 +42,8 @@ export const followRunCommand = command({
       "The pause between two comparisons of all keys",
       "5m",
     ),
-    reload: flag("Replace the standby's data, even if it is held or full, and exit"),
-    ...REPLICATION_OPTIONS,
+    reload: booleanFlag("Replace the standby's data, even if it is held or full, and exit"),
+    ...STANDBY_AGENT_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
   },
   sharedOptions: connectionOptions(10),

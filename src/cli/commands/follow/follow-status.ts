@@ -1,4 +1,4 @@
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { standbyPhaseOf } from "../../../health/standby-phase.ts";
 import {
@@ -12,7 +12,7 @@ import type { StandbyState } from "../../../net/wire/wire.ts";
 import { storedNotesOrDefaults } from "../../../standby/notes.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
-import { command } from "../../shared/command.ts";
+import { defineCommand } from "../../shared/command.ts";
 import { successResult } from "../../shared/result.ts";
 import { probeFormerSourceAddresses } from "./former-source.ts";
 import { standbyAccessFromFlags } from "./sides.ts";
@@ -30,7 +30,7 @@ const LEGACY_STATE_BY_PHASE = {
   open: "open",
 } as const;
 
-export const followStatusCommand = command({
+export const followStatusCommand = defineCommand({
   name: "follow status",
   summary: "Show the phase and lag of a standby, and its cost to the source",
   details:
@@ -43,13 +43,13 @@ export const followStatusCommand = command({
   async run(values) {
     const side = await standbyAccessFromFlags(values);
     using standby = new StandbyClient({ standby: side, clock: systemClock, retryTimeoutMs: values.timeout });
-    const state = await standby.requireState();
+    const state = await standby.fetchStandbyStateOrFail();
     const source = state.isOpen ? await probeFormerSourceAddresses(state, side) : { problems: [], notes: [] };
     const { notes } = source;
     const problems = [...source.problems, ...standbyProblems(state).map(({ text }) => text)];
     const lines = [...standbyStatusLines(state), ...problems, ...notes.map((note) => `note: ${note}`)];
     return {
-      ...successResult(lines.map((line) => printable(line)).join("\n"), {
+      ...successResult(lines.map((line) => escapeUnprintable(line)).join("\n"), {
         ...standbyStatusJson(state),
         problems,
         notes,

@@ -12,30 +12,34 @@ import {
   FENCE_INEFFECTIVE_MESSAGE,
   refusesWrites,
 } from "../../../standby/rpc/fence.ts";
-import { probeAuthEnabled, followPreconditionError, requireRoot } from "../../../standby/rpc/calls.ts";
-import type { ClusterLink, ClusterAccess } from "../../../standby/rpc/link.ts";
+import {
+  probeAuthEnabled,
+  standbyPreconditionError,
+  requireRootPermissions,
+} from "../../../standby/rpc/calls.ts";
+import type { ClusterLink, ClusterLinkOptions } from "../../../standby/rpc/link.ts";
 import { advertisedAddresses } from "../../../standby/members.ts";
-import { mayRunEtcdWithUnsafeFence } from "../../../standby/users.ts";
+import { mightSkipAuthWhenFenced } from "../../../standby/users.ts";
 import { UNSAFE_FENCE_WARNING, type TakeoverPlan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
-import { command, flag, option } from "../../shared/command.ts";
+import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { successResult, UsageError, type InterruptibleJob } from "../../shared/result.ts";
 import { confirmInterruptibly, printNotice } from "../../shared/terminal.ts";
-import { anyTextReader } from "../../shared/values.ts";
+import { verbatimTextReader } from "../../shared/values.ts";
 import {
-  REPLICATION_OPTIONS,
+  STANDBY_AGENT_OPTIONS,
   createFollowDependencies,
   SOURCE_ARGUMENT,
   SOURCE_OPTIONS,
   sourceAccessFromFlags,
 } from "./sides.ts";
 
-const YES_FLAG = flag("Go on without asking");
+const YES_FLAG = booleanFlag("Go on without asking");
 const MANUAL_FENCE_ALARM_ID = fenceAlarmMemberId("");
 
-export const followTakeoverCommand = command({
+export const followTakeoverCommand = defineCommand({
   name: "follow takeover",
   summary: "Move the writes from the source to its standby",
   details:
@@ -44,16 +48,16 @@ export const followTakeoverCommand = command({
   arguments: { source: SOURCE_ARGUMENT },
   options: {
     yes: YES_FLAG,
-    abort: flag("Lift the fence, unless the standby is open already. The source must run"),
+    abort: booleanFlag("Lift the fence, unless the standby is open already. The source must run"),
     stopped: option(
       "NAMES",
-      anyTextReader,
+      verbatimTextReader,
       "Members of the source that you have stopped for good, with commas. It spares the wait for a restart, and covers those that cannot be reached",
     ),
-    "source-is-lost": flag(
+    "source-is-lost": booleanFlag(
       "Open the standby without the source, and bump its revision. The last writes may be missing",
     ),
-    ...REPLICATION_OPTIONS,
+    ...STANDBY_AGENT_OPTIONS,
   },
   sharedOptions: connectionOptions(10),
   examples: [
@@ -79,7 +83,7 @@ export const followTakeoverCommand = command({
   },
 });
 
-export const followFenceCommand = command({
+export const followFenceCommand = defineCommand({
   name: "follow fence",
   summary: "Make etcd refuse writes, before a move in place",
   details:
@@ -87,7 +91,7 @@ export const followFenceCommand = command({
   arguments: { source: SOURCE_ARGUMENT },
   options: {
     yes: YES_FLAG,
-    abort: flag("Lift the fence, also that of a standby which is gone"),
+    abort: booleanFlag("Lift the fence, also that of a standby which is gone"),
     ...SOURCE_OPTIONS,
     "allow-weak-certificates": ALLOW_WEAK_CERTIFICATES_FLAG,
   },
@@ -95,43 +99,43 @@ export const followFenceCommand = command({
   async run(values) {
     const side = await sourceAccessFromFlags(values);
     const source = await connectSource(side, systemClock);
-    await requireRoot(source);
+    await requireRootPermissions(source);
     return confirmThenRunJob(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
   },
 });
 
-async function planFence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
+async function planFence(side: ClusterLinkOptions, source: ClusterLink): Promise<TakeoverPlan> {
   await isFenceAlarmRaised(source, MANUAL_FENCE_ALARM_ID);
   const members = (await advertisedAddresses(source)).join() || "MEMBER";
   const lines = [
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
     `It will fail /health, so a load balancer may drop it. Then call its members: "raftkv follow fence ${members} --abort".`,
   ];
-  if ((await mayRunEtcdWithUnsafeFence(side, source)) && (await probeAuthEnabled(source)))
+  if ((await mightSkipAuthWhenFenced(side, source)) && (await probeAuthEnabled(source)))
     lines.push(
       `${UNSAFE_FENCE_WARNING} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
     );
   const run = async (): Promise<string> => {
     await setFence(source, MANUAL_FENCE_ALARM_ID, true);
     if (await refusesWrites(source)) return "The source is fenced.";
-    throw followPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
+    throw standbyPreconditionError(FENCE_INEFFECTIVE_MESSAGE);
   };
   return { confirmationLines: lines, run };
 }
 
-async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
+async function planUnfence(side: ClusterLinkOptions, source: ClusterLink): Promise<TakeoverPlan> {
   const fences = (await corruptAlarmMemberIds(source)).filter(isFenceAlarmId);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
   // Some etcd releases accept changes to users and authentication even while writes are fenced. Warn even if
   // authentication is disabled now, because a client may have disabled it during the fence.
-  const warning = (await mayRunEtcdWithUnsafeFence(side, source))
+  const warning = (await mightSkipAuthWhenFenced(side, source))
     ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";
   const run = async (): Promise<string> => {
     for (const fence of fences) await setFence(source, fence, false);
     if ((await corruptAlarmMemberIds(source)).length > 0)
-      throw followPreconditionError("the source still has an alarm CORRUPT, and refuses writes");
+      throw standbyPreconditionError("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };
   return { confirmationLines: fences.some((fence) => fence !== MANUAL_FENCE_ALARM_ID) ? [risk] : [], run };
@@ -148,7 +152,7 @@ function confirmThenRunJob(
       signal.addEventListener("abort", interrupt);
       for (const line of plan.confirmationLines) await printNotice(line);
       if (!isAgreed && plan.confirmationLines.length > 0) {
-        if (!process.stdin.isTTY) throw followPreconditionError("nothing was changed: go on with --yes");
+        if (!process.stdin.isTTY) throw standbyPreconditionError("nothing was changed: go on with --yes");
         await confirmInterruptibly("Go on?", signal);
       }
       const ask = (question: string): Promise<boolean> =>

@@ -1,14 +1,14 @@
 /** Checks whether a standby's former source is running again after a takeover. The check needs no credentials for the source. */
-import { PLAIN_DIALER } from "../../../net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
-import type { ClusterAccess } from "../../../standby/rpc/link.ts";
+import type { ClusterLinkOptions } from "../../../standby/rpc/link.ts";
 import { storedNotesOrDefaults } from "../../../standby/notes.ts";
 import { identifyServerAt } from "../../../standby/members.ts";
-import { formerSourceRunningWarning } from "../../../standby/source.ts";
+import { warningIfFormerSourceRuns } from "../../../standby/source.ts";
 
 /** The addresses and the dialer for the standby cluster, which has taken over. */
-type ConnectionSettings = Pick<ClusterAccess, "addresses" | "dialer">;
+type ConnectionSettings = Pick<ClusterLinkOptions, "addresses" | "dialer">;
 
 interface FormerSourceReport {
   readonly problems: readonly string[];
@@ -26,7 +26,7 @@ export async function probeFormerSourceAddresses(
   const { source, advertised, sourceClusterId } = storedNotesOrDefaults(state);
   const addresses = [...new Set([...source, ...advertised])];
   const ids = await Promise.all(addresses.map((address) => probeClusterId(address, own)));
-  const running = formerSourceRunningWarning(
+  const running = warningIfFormerSourceRuns(
     state,
     addresses.filter((_, at) => ids[at] === sourceClusterId),
   );
@@ -47,11 +47,11 @@ export async function probeFormerSourceAddresses(
 async function probeClusterId(address: string, own: ConnectionSettings): Promise<string | null> {
   if ((await probePort(address)) !== "open") return null;
   const answers = await Promise.all(
-    [own.dialer.withCredentials(() => []), PLAIN_DIALER].map((dialer) =>
+    [own.dialer.withCredentials(() => []), ANONYMOUS_PLAINTEXT_DIALER].map((dialer) =>
       identifyServerAt(
         { name: "source", addresses: [address], dialer, loadAccounts: async () => [] },
         address,
-        "callOnce",
+        "callWithoutLoginRetry",
       ),
     ),
   );

@@ -12,18 +12,18 @@ import { Dialer } from "../../../net/dialer.ts";
 import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import { systemClock } from "../../../net/system-clock.ts";
-import { clientTls } from "../../../net/tls.ts";
+import { loadClientTls } from "../../../net/tls.ts";
 import { SourceRateLimiter } from "../../../standby/rpc/budget.ts";
-import type { ClusterAccess } from "../../../standby/rpc/link.ts";
+import type { ClusterLinkOptions } from "../../../standby/rpc/link.ts";
 import type { FollowDependencies } from "../../../standby/dependencies.ts";
-import { createCommandDialer, type ConnectionFlags } from "../../shared/client-command.ts";
+import { createCommandDialer, type ConnectionFlagDefinitions } from "../../shared/client-command.ts";
 import { argument, option, type CommonFlagValues, type ValuesOf } from "../../shared/command.ts";
 import { resolveConnectionTarget, resolveTlsFiles } from "../../shared/connection/destination.ts";
 import {
-  readCandidateAccounts,
+  readAccountsToTry,
   askPassword,
   reloadAccounts,
-  withCandidateAccounts,
+  logInWithGivenCredentials,
 } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 import {
@@ -68,7 +68,7 @@ export const SOURCE_OPTIONS = {
   ),
 };
 
-export const REPLICATION_OPTIONS = {
+export const STANDBY_AGENT_OPTIONS = {
   ...SOURCE_OPTIONS,
   "compare-rate": option(
     "SIZE",
@@ -85,10 +85,10 @@ export const REPLICATION_OPTIONS = {
 
 type SourceFlagValues = ValuesOf<typeof SOURCE_OPTIONS> &
   CommonFlagValues & { readonly source: string; readonly "allow-weak-certificates": boolean };
-type StandbyFlagValues = ValuesOf<ConnectionFlags> & CommonFlagValues;
+type StandbyFlagValues = ValuesOf<ConnectionFlagDefinitions> & CommonFlagValues;
 
 /** Builds the source's connection settings from the --source-* flags. Rejects with UsageError or RaftKvError. */
-export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<ClusterAccess> {
+export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<ClusterLinkOptions> {
   const { source, given, "source-user": user, "source-password-file": file } = values;
   if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
   const own = Object.entries(given).flatMap(([name, text]) =>
@@ -98,10 +98,10 @@ export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<C
     const files = resolveTlsFiles(Object.fromEntries(own), {}, source);
     const allowsWeak = values["allow-weak-certificates"];
     const dialer = new Dialer(
-      files && clientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
+      files && loadClientTls({ files, allowsPlain: false, allowsWeak, onReloadFailed: () => {} }),
     );
     const logins = reloadingAccountProvider(
-      user === null ? [] : await readOrAskSourceAccounts(user, file),
+      user === null ? [] : await readOrPromptForSourceAccounts(user, file),
       file,
     );
     const metrics = (address: string): Promise<string> => fetchBodyOrEmpty(address, "/metrics", files);
@@ -120,30 +120,31 @@ export async function sourceAccessFromFlags(values: SourceFlagValues): Promise<C
   }
 }
 
-async function readOrAskSourceAccounts(user: string, file: string | null): Promise<readonly Account[]> {
-  if (file !== null) return readCandidateAccounts(file, user);
+async function readOrPromptForSourceAccounts(user: string, file: string | null): Promise<readonly Account[]> {
+  if (file !== null) return readAccountsToTry(file, user);
   const [, name = user, given] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   const password = given ?? askPassword(`Password of ${user} at the source: `, "--source-password-file");
   return [{ name, password }];
 }
 
 /** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
-export async function standbyAccessFromFlags(values: StandbyFlagValues): Promise<ClusterAccess> {
+export async function standbyAccessFromFlags(values: StandbyFlagValues): Promise<ClusterLinkOptions> {
   try {
-    const { addresses, tlsFiles, user } = await resolveConnectionTarget(values, false);
-    const accounts = user === null ? [] : await withCandidateAccounts(user, async (given) => given);
+    const { addresses, tlsFiles, loginOptions } = await resolveConnectionTarget(values, false);
+    const accounts =
+      loginOptions === null ? [] : await logInWithGivenCredentials(loginOptions, async (given) => given);
     return {
       name: "standby",
       addresses,
       dialer: createCommandDialer(values, tlsFiles),
-      loadAccounts: reloadingAccountProvider(accounts, user?.passwordFile ?? null),
+      loadAccounts: reloadingAccountProvider(accounts, loginOptions?.passwordFile ?? null),
     };
   } catch (error) {
     throw error instanceof UsageError ? error : wrapErrorWithClusterName("standby", error);
   }
 }
 
-function wrapErrorWithClusterName(name: ClusterAccess["name"], cause: unknown): RaftKvError {
+function wrapErrorWithClusterName(name: ClusterLinkOptions["name"], cause: unknown): RaftKvError {
   return new RaftKvError(
     cause instanceof RaftKvError ? cause.code : "io",
     `for the ${name}: ${describeError(cause)}`,
@@ -158,7 +159,7 @@ function wrapErrorWithClusterName(name: ClusterAccess["name"], cause: unknown): 
 function reloadingAccountProvider(
   first: readonly Account[],
   file: string | null,
-): ClusterAccess["loadAccounts"] {
+): ClusterLinkOptions["loadAccounts"] {
   let latest = first;
   let former: readonly Account[] = [];
   return async () => {
@@ -171,7 +172,7 @@ function reloadingAccountProvider(
 
 /** Builds the dependencies of the standby's agent from the flags. Rejects with UsageError or RaftKvError. */
 export async function createFollowDependencies(
-  values: SourceFlagValues & StandbyFlagValues & ValuesOf<typeof REPLICATION_OPTIONS>,
+  values: SourceFlagValues & StandbyFlagValues & ValuesOf<typeof STANDBY_AGENT_OPTIONS>,
   compareEveryMs: number,
 ): Promise<FollowDependencies> {
   refusePodFromOtherNamespace();
@@ -196,7 +197,7 @@ export async function createFollowDependencies(
     createScratchFile: (bytes = 0) => createScratchFile(directory, bytes),
     probePort,
     newAgentId: () => randomInt(1, 2 ** 48),
-    newTokenKey: () => randomBytes(32).toString("base64url"),
+    generateAuthTokenKey: () => randomBytes(32).toString("base64url"),
   };
 }
 

@@ -1,6 +1,6 @@
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag } from "../../shared/command.ts";
-import { argumentBytes, BASE64_OPTION, keyOrPrefixFields } from "../../shared/keys.ts";
+import { argument, booleanFlag } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 
@@ -10,7 +10,7 @@ export const deleteCommand = clientCommand({
   details: "Prints how many keys were deleted. If that is none, the exit code is 1.",
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
-    prefix: flag("Delete all keys that begin with KEY, at once"),
+    prefix: booleanFlag("Delete all keys that begin with KEY, at once"),
     ...BASE64_OPTION,
   },
   defaultTimeoutSeconds: 5,
@@ -18,7 +18,7 @@ export const deleteCommand = clientCommand({
   async run({ key, prefix, base64, etcd }) {
     // Refuse an empty key. Otherwise `raftkv delete "$KEY" --prefix` would delete every key when the variable is unset.
     if (key === "") throw new UsageError("KEY must not be empty");
-    const range = keyOrPrefixFields(argumentBytes(key, base64), prefix);
+    const range = toKeyAndRangeEnd(argumentBytes(key, base64), prefix);
     const deleted = Number((await etcd.call("KV/DeleteRange", range)).deleted);
     const stdout = `deleted ${deleted.toLocaleString("en")} ${deleted === 1 ? "key" : "keys"}`;
     return {

@@ -3,11 +3,11 @@ import { integerReader } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import {
-  MAX_LISTED_CHILDREN,
+  MAX_PREFIX_CHILD_COUNT,
   type KeyspaceSize,
   type PrefixSizes,
 } from "../../../engine/kv/sizes/size-types.ts";
-import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
+import { SIZES_UNDER_PREFIX_RPC } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText } from "../../shared/keys.ts";
@@ -25,7 +25,7 @@ export const duCommand = clientCommand({
   options: {
     limit: option(
       "N",
-      integerReader(1, MAX_LISTED_CHILDREN),
+      integerReader(1, MAX_PREFIX_CHILD_COUNT),
       "Print this many children, and the sum of the others",
       "20",
     ),
@@ -46,7 +46,7 @@ export const duCommand = clientCommand({
       byName: false,
       withoutDeleted: false,
     };
-    const sizes = await connection.callOrAdviseUpgrade(CHILD_SIZES_RPC, query, "to show sizes");
+    const sizes = await connection.callOrAdviseUpgrade(SIZES_UNDER_PREFIX_RPC, query, "to show sizes");
     const stderr = sizes.partial ? "keys that you may not read are left out" : null;
     return {
       kind: "done",

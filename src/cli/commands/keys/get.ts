@@ -1,7 +1,7 @@
 import { oneOf } from "../../../base/config/value-reader.ts";
-import { prefixKeyRange, singleKey } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag, option } from "../../shared/command.ts";
+import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { successResult } from "../../shared/result.ts";
@@ -17,7 +17,7 @@ export const getCommand = clientCommand({
     'the output is that of "raftkv list".',
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
-    prefix: flag("List all keys that begin with KEY"),
+    prefix: booleanFlag("List all keys that begin with KEY"),
     consistency: option(
       "LEVEL",
       oneOf(["linearizable", "local"]),
@@ -40,7 +40,7 @@ export const getCommand = clientCommand({
     const bytes = argumentBytes(key, base64);
     await using cleanup = new AsyncDisposableStack();
     const { historySource, revision, extraJsonFields } = await openPointInTimeSource(values, cleanup);
-    const range = (prefix ? prefixKeyRange : singleKey)(bytes.toString("latin1"));
+    const range = (prefix ? prefixKeyRange : singleKeyRange)(bytes.toString("latin1"));
     const query = { range, revision, serializable: consistency === "local" };
     if (prefix) return await printKeys(historySource, query, json, extraJsonFields);
     const [found] = (await Array.fromAsync(historySource.keys(query))).flat();

@@ -3,17 +3,21 @@ import {
   startRevisionForChanges,
   revisionText,
   USE_ARCHIVE_HINT,
-  type HistorySource,
+  type RevisionHistorySource,
 } from "../../../backup/undo/history-source.ts";
-import { formatZonedTime, localZone, type RevisionOrTime } from "../../../backup/undo/past-point.ts";
-import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
+import { formatZonedTime, localTimeZone, type RevisionOrTime } from "../../../backup/undo/past-point.ts";
+import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
-import { encodeText } from "../../../base/text.ts";
-import type { HistoryChange, RevisionTime, Stamp } from "../../../engine/kv/history/history-types.ts";
-import { prefixKeyRange, singleKey } from "../../../engine/kv/key-range.ts";
+import { encodeWtf8 } from "../../../base/text.ts";
+import type {
+  HistoryChange,
+  RevisionTimeLookupResult,
+  Stamp,
+} from "../../../engine/kv/history/history-types.ts";
+import { prefixKeyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag, option } from "../../shared/command.ts";
+import { argument, booleanFlag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { tableLines, type Cell } from "../../shared/table.ts";
@@ -22,12 +26,12 @@ import { revisionOrTimeReader, utf8TextReader } from "../../shared/values.ts";
 import { FROM_ARCHIVE_OPTIONS, openHistorySource } from "./past-options.ts";
 
 /** `raftkv history` starts a new table after this many rows, so that it never holds all changes in memory. */
-const MAX_ROWS_PER_TABLE = 10_000;
+const MAX_ROWS_PER_PRINTED_TABLE = 10_000;
 /**
  * `raftkv history` starts a new table after this many bytes of keys and values. Keys are printed in full, so the row
  * limit alone would not bound memory.
  */
-const MAX_BYTES_PER_TABLE = 64 * 1024 * 1024;
+const MAX_BYTES_PER_PRINTED_TABLE = 64 * 1024 * 1024;
 
 export const historyCommand = clientCommand({
   name: "history",
@@ -37,7 +41,7 @@ export const historyCommand = clientCommand({
     "JSON with the whole value. If there is no change, the exit code is 1.",
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
-    prefix: flag("Show the changes of all keys that begin with KEY"),
+    prefix: booleanFlag("Show the changes of all keys that begin with KEY"),
     since: option(
       "REVISION|TIME",
       revisionOrTimeReader,
@@ -55,10 +59,10 @@ export const historyCommand = clientCommand({
     if (key === "" && !prefix) throw new UsageError("KEY is empty: with --prefix, that means all keys");
     await using cleanup = new AsyncDisposableStack();
     const past = await openHistorySource(values, null, cleanup);
-    const zone = since?.kind === "time" ? since.zone : localZone();
+    const zone = since?.kind === "time" ? since.zone : localTimeZone();
     const start = await startRevisionForChanges(past, since);
     const first = await firstRevisionToShow(past, since, start, zone);
-    const range = prefix ? prefixKeyRange(key) : singleKey(key);
+    const range = prefix ? prefixKeyRange(key) : singleKeyRange(key);
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
     let count = 0;
     let isPartial = false;
@@ -71,13 +75,13 @@ export const historyCommand = clientCommand({
       }
     }
     if (json) await printAll(jsonLines(pages(), zone), printData);
-    else await printAll(changeTableLines(pages(), zone, prefix), printText);
+    else await printAll(formatChangesAsTableLines(pages(), zone, prefix), printText);
     if (isPartial) await printNotice("keys that you may not read are left out");
     const hint = prefix ? "" : ". For the keys that begin with it, add --prefix";
     const stderr =
       count > 0
         ? null
-        : `no changes of ${prefix ? "keys that begin with " : ""}${keyToText(keyBytes(key))}${hint}`;
+        : `no changes of ${prefix ? "keys that begin with " : ""}${keyToText(keyToBuffer(key))}${hint}`;
     return { kind: "done", exitCode: count > 0 ? 0 : 1, output: { stdout: null, stderr, json: null } };
   },
 });
@@ -87,9 +91,9 @@ export const historyCommand = clientCommand({
  * warning if some of the requested changes have been compacted.
  */
 async function firstRevisionToShow(
-  past: HistorySource,
+  past: RevisionHistorySource,
   since: RevisionOrTime | null,
-  start: RevisionTime,
+  start: RevisionTimeLookupResult,
   zone: string,
 ): Promise<Revision | null> {
   const { outcome, revision, timeMs } = start;
@@ -117,7 +121,7 @@ async function firstRevisionToShow(
 function matchesSinceOption(
   { revision, stamp }: HistoryChange,
   since: RevisionOrTime | null,
-  start: RevisionTime,
+  start: RevisionTimeLookupResult,
 ): boolean {
   if (since === null) return true;
   return since.kind === "revision"
@@ -128,7 +132,7 @@ function matchesSinceOption(
 }
 
 /** Formats the changes as lines of a table. A long history is split into several tables to bound memory. */
-async function* changeTableLines(
+async function* formatChangesAsTableLines(
   pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,
   withKey: boolean,
@@ -140,7 +144,7 @@ async function* changeTableLines(
   for await (const changes of pages) {
     for (const change of changes) rows.push(changeRowCells(change, zone, withKey));
     bytes += changes.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
-    if (rows.length < MAX_ROWS_PER_TABLE && bytes < MAX_BYTES_PER_TABLE) continue;
+    if (rows.length < MAX_ROWS_PER_PRINTED_TABLE && bytes < MAX_BYTES_PER_PRINTED_TABLE) continue;
     bytes = 0;
     yield* takeTable();
   }
@@ -157,15 +161,15 @@ function changeRowCells(
     stamp === null ? "unknown" : formatZonedTime(stamp.timeMs, zone),
     stamp === null ? "unknown" : authorText(stamp),
     isDeletion ? "delete" : "put",
-    ...(withKey ? [keyToText(keyBytes(key))] : []),
-    isDeletion ? "" : valueToText(keyBytes(value)),
+    ...(withKey ? [keyToText(keyToBuffer(key))] : []),
+    isDeletion ? "" : valueToText(keyToBuffer(value)),
   ];
 }
 
 function authorText({ user, address, lease, isExpiry }: Stamp): string {
   if (isExpiry) return `lease ${lease} expired`;
   const caller = [user, address].filter((part) => part !== "").join(" at ") || "unknown";
-  return `${keyToText(encodeText(caller))}${lease === NO_LEASE ? "" : `, revoking lease ${lease}`}`;
+  return `${keyToText(encodeWtf8(caller))}${lease === NO_LEASE ? "" : `, revoking lease ${lease}`}`;
 }
 
 async function* jsonLines(

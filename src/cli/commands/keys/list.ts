@@ -1,7 +1,7 @@
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { flag, option, optionalArgument } from "../../shared/command.ts";
+import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
@@ -18,7 +18,7 @@ export const listCommand = clientCommand({
   options: {
     prefix: option("TEXT", utf8TextReader, "The same as PREFIX"),
     limit: option("N", integerReader(1, 1_000_000_000), "Print at most this many keys"),
-    "keys-only": flag("Print no values"),
+    "keys-only": booleanFlag("Print no values"),
     ...POINT_IN_TIME_OPTIONS,
     ...BASE64_OPTION,
   },

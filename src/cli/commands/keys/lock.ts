@@ -32,7 +32,7 @@ export const lockCommand = clientCommand({
     async run(signal) {
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.connect();
-      const connection = frontend.failoverConnection(login);
+      const connection = frontend.getFailoverConnection(login);
       // `acquireQueuedLock` keeps retrying after a KvError "unavailable". Convert the error to a RaftKvError, so that
       // `raftkv lock` fails during an outage instead.
       const newLease = (budget: TimeBudget): Promise<HeldLease> =>

@@ -8,8 +8,8 @@ import {
   resolvePastPoint,
   newestRevision,
   revisionText,
-  type ResolvedPoint,
-  type HistorySource,
+  type ResolvedRevision,
+  type RevisionHistorySource,
 } from "../../../backup/undo/history-source.ts";
 import {
   formatZonedTime,
@@ -64,7 +64,7 @@ interface ConnectionSettings {
 export function openClusterHistory(
   { addresses, timeout, dialer }: ConnectionSettings,
   cleanup: AsyncDisposableStack,
-): { readonly etcd: EtcdClient; readonly cluster: HistorySource } {
+): { readonly etcd: EtcdClient; readonly cluster: RevisionHistorySource } {
   const etcd = cleanup.use(new EtcdClient(addresses, timeout, dialer));
   const pager = cleanup.use(new EtcdClient(addresses, timeout, dialer, MAX_PAGE_BYTES));
   const history = cleanup.use(new HistoryClient(addresses, timeout, dialer));
@@ -81,7 +81,7 @@ export async function openArchiveIfGiven(
     clusters: readonly ArchivedHistory[],
   ) => ArchivedHistory | Promise<ArchivedHistory>,
   signal?: AbortSignal,
-): Promise<HistorySource | null> {
+): Promise<RevisionHistorySource | null> {
   if (values.from === null) {
     if (values["from-cluster"] !== null) throw new UsageError("--from-cluster needs --from ARCHIVE");
     return null;
@@ -114,7 +114,7 @@ export async function openHistorySource(
   point: RevisionOrTime | null,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
-): Promise<HistorySource> {
+): Promise<RevisionHistorySource> {
   const choose = (location: string, clusters: readonly ArchivedHistory[]): ArchivedHistory =>
     chooseHistoryToRestore(location, clusters, values["from-cluster"], point);
   return (
@@ -125,7 +125,7 @@ export async function openHistorySource(
 
 /** The data source and the revision that --from and --at select. */
 export interface PointInTimeSource {
-  readonly historySource: HistorySource;
+  readonly historySource: RevisionHistorySource;
   /** The revision to read; null for the cluster's current keys. */
   readonly revision: Revision | null;
   /** Extra fields for the --json output. */
@@ -145,19 +145,23 @@ export async function openPointInTimeSource(
     past,
     values.at ?? { kind: "revision", revision: await newestRevision(past) },
   );
-  await printNotice(resolvedPointText(found));
-  return { historySource: past, revision: found.revision, extraJsonFields: { at: resolvedPointJson(found) } };
+  await printNotice(describeRevisionAndTime(found));
+  return {
+    historySource: past,
+    revision: found.revision,
+    extraJsonFields: { at: revisionAndTimeToJson(found) },
+  };
 }
 
 /** Describes the revision that was read, and its time, for the user. */
-export function resolvedPointText(point: ResolvedPoint): string {
+export function describeRevisionAndTime(point: ResolvedRevision): string {
   const { askedMs, zone } = point;
   if (askedMs !== null)
     return `${formatZonedTime(askedMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
   return `at ${revisionText(point)}${point.timeMs === null ? "" : ` (time zone ${zone})`}`;
 }
 
-export function resolvedPointJson({ revision, timeMs, askedMs, zone }: ResolvedPoint): object {
+export function revisionAndTimeToJson({ revision, timeMs, askedMs, zone }: ResolvedRevision): object {
   const text = (ms: number | null): string | null => (ms === null ? null : formatZonedTime(ms, zone));
   return { revision, time: text(timeMs), asked: text(askedMs), zone };
 }

@@ -1,5 +1,5 @@
 /** What `raftkv undo` prints about its plan and its result. */
-import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
+import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
 import type { UndoOperation } from "../../../backup/undo/undo.ts";
 import { SKIP_REASONS, type UndoTally } from "../../../backup/undo/undo-tally.ts";
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
@@ -17,7 +17,9 @@ const PREVIEW_KEYS_PER_SKIP_REASON = 20;
 
 export function formatUndoPlan(tally: UndoTally): string {
   const writes = tally.sampleWrites.map(({ key, value }) =>
-    value === null ? `delete  ${keyText(key)}` : `put     ${keyText(key)} = ${valueToText(keyBytes(value))}`,
+    value === null
+      ? `delete  ${byteStringKeyToText(key)}`
+      : `put     ${byteStringKeyToText(key)} = ${valueToText(keyToBuffer(value))}`,
   );
   return [
     `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
@@ -69,22 +71,25 @@ export function commandToRevertUndo({
 }: UndoOperation): string | null {
   if (appliedTally.commonPrefix === null) return null;
   if (writtenRevisions.size === 1 && !hasUnknownOutcome) return `raftkv undo ${[...writtenRevisions].join()}`;
-  return `raftkv undo ${prefixFlags(appliedTally.commonPrefix)} --to ${revisionBeforeUndo}`;
+  return `raftkv undo ${formatPrefixAsFlags(appliedTally.commonPrefix)} --to ${revisionBeforeUndo}`;
 }
 
 /** Returns the flags that select a prefix, quoted for a shell. */
-function prefixFlags(prefix: ByteString): string {
+function formatPrefixAsFlags(prefix: ByteString): string {
   if (prefix === "") return "--all";
   const text = decodeUtf8OrNull(prefix);
   if (text === null || /^-|[\p{C}\uFFFD]/u.test(text))
-    return `--base64 --prefix ${keyBytes(prefix).toString("base64")}`;
+    return `--base64 --prefix ${keyToBuffer(prefix).toString("base64")}`;
   return `--prefix ${/^[\w/.:@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`}`;
 }
 
 function skippedKeyLines({ counts, skippedKeys }: UndoTally, limit: number): readonly string[] {
   const lines = counts.unchanged === 0 ? [] : [`${keyCountText(counts.unchanged)} already as wanted`];
   for (const reason of SKIP_REASONS.filter((each) => counts[each] > 0)) {
-    const listed = indentWithOmittedCount(skippedKeys[reason].slice(0, limit).map(keyText), counts[reason]);
+    const listed = indentWithOmittedCount(
+      skippedKeys[reason].slice(0, limit).map(byteStringKeyToText),
+      counts[reason],
+    );
     lines.push(`${keyCountText(counts[reason])} left alone (${SKIP_REASON_TEXTS[reason]}):`, ...listed);
   }
   return lines;
@@ -95,8 +100,8 @@ function indentWithOmittedCount(lines: readonly string[], total: number): readon
   return [...lines, ...more].map((line) => `  ${line}`);
 }
 
-function keyText(key: ByteString): string {
-  return keyToText(keyBytes(key));
+function byteStringKeyToText(key: ByteString): string {
+  return keyToText(keyToBuffer(key));
 }
 
 function keyCountText(count: number): string {

@@ -9,12 +9,12 @@ import {
 } from "../../../backup/archive/ancestry.ts";
 import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
 import { chooseHistoryToRestore, isPointAtOrBeforeIndex } from "../../../backup/archive/choice.ts";
-import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
+import { describeRestorableSpans, historyId } from "../../../backup/archive/coverage-text.ts";
 import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
 import {
   resolvePastPoint,
-  type ResolvedPoint,
-  type HistorySource,
+  type ResolvedRevision,
+  type RevisionHistorySource,
   newestRevision,
 } from "../../../backup/undo/history-source.ts";
 import type { UndoGoal } from "../../../backup/undo/undo.ts";
@@ -42,13 +42,13 @@ export function historyToUndoFrom(
   if (namedId !== null || histories.length === 0) {
     const named = chooseHistoryToRestore(location, histories, namedId, point);
     if (kind === "to" || isHistoryOfCluster(named, running)) return named;
-    throw foreignHistoryError(
+    throw archiveOfOtherClusterError(
       `a revision of cluster ${historyId(named)} cannot be undone in cluster ${running.clusterId}, which has another history`,
     );
   }
   const own = histories.filter(({ clusterId }) => clusterId === running.clusterId);
   if (own.length === 0)
-    throw foreignHistoryError(
+    throw archiveOfOtherClusterError(
       `${location} is not an archive of the running cluster ${running.clusterId}, but of ${histories.map(historyId).join(", ")}`,
     );
   const usable = own.filter((each) => {
@@ -61,8 +61,8 @@ export function historyToUndoFrom(
     return kind === "to" && isPointAtOrBeforeIndex(each, point, shared);
   });
   if (usable.length > 0) return chooseHistoryToRestore(location, usable, null, point, Date.now(), histories);
-  throw foreignHistoryError(
-    `the running cluster has another history than ${location}: ${own.map(coverageText).join("; ")}`,
+  throw archiveOfOtherClusterError(
+    `the running cluster has another history than ${location}: ${own.map(describeRestorableSpans).join("; ")}`,
   );
 }
 
@@ -83,9 +83,9 @@ export function isHistoryOfCluster(
  * Without a match, the function normally rejects with RaftKvError. It resolves to false instead if the user gave
  * --from-cluster (`isNamed`), and either the undo uses --to or the cluster has compacted that revision.
  */
-export async function verifyArchiveByRevisionTime(
-  archive: HistorySource,
-  cluster: HistorySource,
+export async function verifySameClusterByTimestamp(
+  archive: RevisionHistorySource,
+  cluster: RevisionHistorySource,
   isNamed: boolean,
   kind: UndoGoal["kind"],
 ): Promise<boolean> {
@@ -96,7 +96,7 @@ export async function verifyArchiveByRevisionTime(
   ];
   if (running.outcome === "found" && running.timeMs === archived.timeMs) return true;
   if (isNamed && (kind === "to" || running.outcome === "compacted")) return false;
-  throw foreignHistoryError(
+  throw archiveOfOtherClusterError(
     `the archive may have another history: the running cluster does not confirm its last revision, ${revision}`,
   );
 }
@@ -106,17 +106,17 @@ export async function verifyArchiveByRevisionTime(
  * running cluster. A time is looked up in the cluster if possible, because the cluster also knows the writes that are
  * not archived yet.
  */
-export async function findArchivedPoint(
-  archive: HistorySource,
-  cluster: HistorySource,
+export async function resolveToArchivedRevision(
+  archive: RevisionHistorySource,
+  cluster: RevisionHistorySource,
   point: RevisionOrTime,
-): Promise<ResolvedPoint> {
+): Promise<ResolvedRevision> {
   const known = point.kind === "time" ? await cluster.lookUpRevisionTime({ timeMs: point.timeMs }) : null;
   if (known?.outcome !== "found") return resolvePastPoint(archive, point);
   await resolvePastPoint(archive, { kind: "revision", revision: known.revision });
   return resolvePastPoint(cluster, point);
 }
 
-function foreignHistoryError(problem: string): RaftKvError {
+function archiveOfOtherClusterError(problem: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `${problem}. ${FOREIGN_CLUSTER_ADVICE}`);
 }

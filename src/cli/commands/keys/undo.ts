@@ -1,9 +1,9 @@
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import type { ArchivedHistory } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
-import { resolvePastPoint, type ResolvedPoint } from "../../../backup/undo/history-source.ts";
+import { resolvePastPoint, type ResolvedRevision } from "../../../backup/undo/history-source.ts";
 import type { RevisionOrTime } from "../../../backup/undo/past-point.ts";
-import { BatchFile } from "../../../backup/batch-file.ts";
+import { SpillFile } from "../../../backup/batch-file.ts";
 import type { UndoStep } from "../../../backup/undo/undo-step.ts";
 import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
@@ -13,7 +13,7 @@ import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { flag, option, optionalArgument } from "../../shared/command.ts";
+import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
@@ -23,8 +23,8 @@ import {
   FROM_ARCHIVE_OPTIONS,
   openArchiveIfGiven,
   openClusterHistory,
-  resolvedPointJson,
-  resolvedPointText,
+  revisionAndTimeToJson,
+  describeRevisionAndTime,
 } from "./past-options.ts";
 import {
   commandToRevertUndo,
@@ -34,10 +34,10 @@ import {
   tallyToJson,
 } from "./undo-report.ts";
 import {
-  findArchivedPoint,
+  resolveToArchivedRevision,
   historyToUndoFrom,
   isHistoryOfCluster,
-  verifyArchiveByRevisionTime,
+  verifySameClusterByTimestamp,
 } from "./undo-source.ts";
 import { callBackupService } from "../../shared/archive/backup-calls.ts";
 import { lastCommonIndex } from "../../../backup/archive/ancestry.ts";
@@ -68,9 +68,9 @@ export const undoCommand = clientCommand({
       revisionOrTimeReader,
       'Make the keys what they were then, such as 14:05 or "10m ago"',
     ),
-    all: flag("With --to: all keys, instead of a prefix"),
-    yes: flag("Do not ask"),
-    "dry-run": flag("Show the plan, and change nothing"),
+    all: booleanFlag("With --to: all keys, instead of a prefix"),
+    yes: booleanFlag("Do not ask"),
+    "dry-run": booleanFlag("Show the plan, and change nothing"),
     ...FROM_ARCHIVE_OPTIONS,
     ...BASE64_OPTION,
   },
@@ -104,17 +104,17 @@ export const undoCommand = clientCommand({
         };
         const source = (await openArchiveIfGiven(values, point, cleanup, choose, signal)) ?? cluster;
         if (isOwnArchive && !isTraced)
-          isOwnArchive = await verifyArchiveByRevisionTime(
+          isOwnArchive = await verifySameClusterByTimestamp(
             source,
             cluster,
             values["from-cluster"] !== null,
             kind,
           );
         const found = await (isOwnArchive
-          ? findArchivedPoint(source, cluster, point)
+          ? resolveToArchivedRevision(source, cluster, point)
           : resolvePastPoint(source, point));
-        if (!values.json) await printNotice(resolvedPointText(found));
-        const file = cleanup.use(await BatchFile.create<UndoStep>(spoolDirectory()));
+        if (!values.json) await printNotice(describeRevisionAndTime(found));
+        const file = cleanup.use(await SpillFile.create<UndoStep>(spoolDirectory()));
         const progress = cleanup.use(new UndoProgress());
         const context = {
           etcd,
@@ -122,13 +122,13 @@ export const undoCommand = clientCommand({
           oldValueSource: source,
           planFile: file,
           signal,
-          backOffIfRetriesLeft: backOffIfRetriesLeft,
+          backOffIfRetriesLeft,
           onProgress: progress.show,
         };
         const undo = await UndoOperation.plan(context, { kind, revision: found.revision, range });
         progress.endPlanning(undo.plannedTally.totalKeyCount);
-        if (undo.hasReadDeniedKeys) await printNotice("keys that you may not read are left out");
-        if (undo.plannedTally.writeCount === 0 || values["dry-run"]) return unappliedPlanResult(undo, found);
+        if (undo.lacksReadAccessToSomeKeys) await printNotice("keys that you may not read are left out");
+        if (undo.plannedTally.writeCount === 0 || values["dry-run"]) return dryRunOrNoOpResult(undo, found);
         if (!values.json) await printText(`${formatUndoPlan(undo.plannedTally)}\n`);
         if (!values.yes) await confirm(undo, values.json, signal);
         return await applyAndReport(undo, found, kind);
@@ -169,7 +169,7 @@ async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal):
   await confirmInterruptibly("Go on?", signal);
 }
 
-function unappliedPlanResult(undo: UndoOperation, found: ResolvedPoint): FinishedResult {
+function dryRunOrNoOpResult(undo: UndoOperation, found: ResolvedRevision): FinishedResult {
   const { plannedTally } = undo;
   const stdout =
     plannedTally.writeCount > 0
@@ -180,7 +180,7 @@ function unappliedPlanResult(undo: UndoOperation, found: ResolvedPoint): Finishe
   const ok = hasNoConflictsOrOversizedKeys(plannedTally);
   const plan = {
     applied: false,
-    at: resolvedPointJson(found),
+    at: revisionAndTimeToJson(found),
     ...tallyToJson(plannedTally),
     firstWrites: sampleWritesToJson(plannedTally),
   };
@@ -189,7 +189,7 @@ function unappliedPlanResult(undo: UndoOperation, found: ResolvedPoint): Finishe
 
 async function applyAndReport(
   undo: UndoOperation,
-  found: ResolvedPoint,
+  found: ResolvedRevision,
   kind: UndoGoal["kind"],
 ): Promise<FinishedResult> {
   const failure = await undo.apply().then(
@@ -208,7 +208,7 @@ async function applyAndReport(
   const json = {
     ok,
     applied: true,
-    at: resolvedPointJson(found),
+    at: revisionAndTimeToJson(found),
     ...tallyToJson(undo.appliedTally),
     revisions: [...undo.writtenRevisions].toSorted((a, b) => a - b),
     undoWith: commandToRevertUndo(undo),
@@ -231,13 +231,13 @@ function hasNoConflictsOrOversizedKeys({ counts }: UndoOperation["plannedTally"]
 
 /** Shows progress as one updating line at a terminal, and otherwise as a log line every few seconds. */
 class UndoProgress implements Disposable {
-  readonly #line = new ProgressLine();
+  readonly #progressLine = new ProgressLine();
   #plannedKeyCount: number | null = null;
   #loggedAtMs = performance.now();
 
   readonly show: UndoContext["onProgress"] = (phase, keys) => {
     const text = `${phase}: ${keys}${this.#plannedKeyCount === null ? "" : ` of ${this.#plannedKeyCount}`} keys`;
-    this.#line.show(text);
+    this.#progressLine.show(text);
     if (isTerminal("stderr") || performance.now() - this.#loggedAtMs < PROGRESS_LOG_INTERVAL_MS) return;
     this.#loggedAtMs = performance.now();
     printNotice(text).catch(() => {});
@@ -246,10 +246,10 @@ class UndoProgress implements Disposable {
   /** Records the plan's number of keys, and clears the progress line so that the plan can be printed. */
   endPlanning(total: number): void {
     this.#plannedKeyCount = total;
-    this.#line[Symbol.dispose]();
+    this.#progressLine[Symbol.dispose]();
   }
 
   [Symbol.dispose](): void {
-    this.#line[Symbol.dispose]();
+    this.#progressLine[Symbol.dispose]();
   }
 }

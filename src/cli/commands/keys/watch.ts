@@ -6,13 +6,13 @@ import { hasCode } from "../../../client-core/errors.ts";
 import { ResumingWatch } from "../../../sdk/watch.ts";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag, option } from "../../shared/command.ts";
+import { argument, booleanFlag, option } from "../../shared/command.ts";
 import {
   argumentBytes,
   BASE64_OPTION,
   keyToJson,
   keyToText,
-  keyOrPrefixFields,
+  toKeyAndRangeEnd,
   valueToText,
 } from "../../shared/keys.ts";
 import { probeIsMember } from "../../shared/connection/chosen-address.ts";
@@ -29,7 +29,7 @@ export const watchCommand = clientCommand({
     '{"type":"delete","key":"…","revision":6}.',
   arguments: { key: argument(utf8TextReader, "The key, or the prefix") },
   options: {
-    prefix: flag("Watch all keys that begin with KEY"),
+    prefix: booleanFlag("Watch all keys that begin with KEY"),
     from: option(
       "REVISION",
       integerReader(1, Number.MAX_SAFE_INTEGER),
@@ -41,10 +41,7 @@ export const watchCommand = clientCommand({
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
     // An empty key watches the smallest possible key, "\0".
-    const range = keyOrPrefixFields(
-      key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64),
-      prefix,
-    );
+    const range = toKeyAndRangeEnd(key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64), prefix);
     return {
       kind: "job",
       async run(signal) {
@@ -61,7 +58,7 @@ export const watchCommand = clientCommand({
         const options = { signal, startsLocally, onOutage, ...(from !== null && { fromRevision: from }) };
         try {
           for await (const kv of new ResumingWatch(
-            frontend.failoverConnection(login, !startsLocally),
+            frontend.getFailoverConnection(login, !startsLocally),
             range,
             options,
           )) {

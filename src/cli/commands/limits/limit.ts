@@ -4,11 +4,11 @@ import { callLimitsService } from "../../../cli-client/limits.ts";
 import {
   limitValidationError,
   MAX_LIMIT_NAME_BYTES,
-  MAX_LIMITS,
-  LIMIT_MEASURES,
-  type Limit,
+  MAX_USAGE_LIMIT_COUNT,
+  LIMIT_KINDS,
+  type UsageLimit,
   type LimitSubject,
-  type LimitMeasure,
+  type LimitKind,
 } from "../../../engine/kv/limits.ts";
 import {
   LIST_LIMITS_RPC,
@@ -17,7 +17,7 @@ import {
   type LimitStatus,
 } from "../../../net/wire/limit-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { flag, option, optionalArgument } from "../../shared/command.ts";
+import { booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
@@ -32,7 +32,7 @@ const OPTION_NAME_BY_MEASURE = {
   writeBytesPerSecond: "write-bytes-per-second",
   readsPerSecond: "reads-per-second",
   readBytesPerSecond: "read-bytes-per-second",
-} as const satisfies Record<LimitMeasure, string>;
+} as const satisfies Record<LimitKind, string>;
 
 const PREFIX_ARGUMENT = optionalArgument(
   utf8TextReader,
@@ -55,7 +55,7 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
     details:
       "A prefix quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them at their " +
       "deadline, or when too many wait. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
-      `A cluster has at most ${MAX_LIMITS} limits, with names of up to ${MAX_LIMIT_NAME_BYTES} bytes. ` +
+      `A cluster has at most ${MAX_USAGE_LIMIT_COUNT} limits, with names of up to ${MAX_LIMIT_NAME_BYTES} bytes. ` +
       `1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
     arguments: { prefix: PREFIX_ARGUMENT },
     options: {
@@ -69,7 +69,7 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
       "write-bytes-per-second": option("SIZE", sizeLimitReader, "Rate of the bytes that are written"),
       "reads-per-second": option("COUNT", countLimitReader, "Rate of reads"),
       "read-bytes-per-second": option("SIZE", sizeLimitReader, "Rate of the bytes that are read"),
-      "dry-run": flag("Only count and log the calls that reach the limit"),
+      "dry-run": booleanFlag("Only count and log the calls that reach the limit"),
       ...LIMIT_TARGET_OPTIONS,
     },
     defaultTimeoutSeconds: 5,
@@ -78,11 +78,11 @@ export const limitSetCommand = withUserFlagAsLimitTarget(
       "limit set --user batch --read-bytes-per-second 20MB --dry-run",
     ],
     async run(values) {
-      const given = LIMIT_MEASURES.filter((measure) => values[OPTION_NAME_BY_MEASURE[measure]] !== null);
+      const given = LIMIT_KINDS.filter((measure) => values[OPTION_NAME_BY_MEASURE[measure]] !== null);
       const numbers = Object.fromEntries(
         given.map((measure) => [measure, values[OPTION_NAME_BY_MEASURE[measure]]]),
       );
-      const limit: Limit = { ...parseLimitedPrefixOrUser(values), ...numbers, isDryRun: values["dry-run"] };
+      const limit: UsageLimit = { ...parseLimitSubject(values), ...numbers, isDryRun: values["dry-run"] };
       const problem = limitValidationError(limit);
       if (problem !== null)
         throw new UsageError(
@@ -147,7 +147,7 @@ export const limitRemoveCommand = withUserFlagAsLimitTarget(
     defaultTimeoutSeconds: 5,
     examples: ["limit remove /registry/events/", "limit remove --user batch"],
     async run(values) {
-      const subject = parseLimitedPrefixOrUser(values);
+      const subject = parseLimitSubject(values);
       const { former } = await callLimitsService(values, REMOVE_LIMIT_RPC, { ...subject, isDryRun: false });
       if (former === null)
         throw new RaftKvError(
@@ -171,7 +171,7 @@ interface LimitTargetFlagValues {
 }
 
 /** Returns the prefix or user that the limit applies to. Throws UsageError. */
-function parseLimitedPrefixOrUser({
+function parseLimitSubject({
   prefix,
   "for-user": user,
   user: login,
@@ -196,12 +196,12 @@ function limitTargetText({ scope, name }: LimitSubject): string {
   return name === "" ? "all keys" : `${scope} ${keyToText(Buffer.from(name, "latin1"))}`;
 }
 
-function amountText(measure: LimitMeasure, amount: number): string {
+function amountText(measure: LimitKind, amount: number): string {
   return /bytes/i.test(measure) ? formatSizeLimit(amount) : `${amount}`;
 }
 
-function limitValuesText(limit: Limit): string {
-  const parts = LIMIT_MEASURES.flatMap((measure) => {
+function limitValuesText(limit: UsageLimit): string {
+  const parts = LIMIT_KINDS.flatMap((measure) => {
     const amount = limit[measure];
     return amount === undefined ? [] : [`${OPTION_NAME_BY_MEASURE[measure]} ${amountText(measure, amount)}`];
   });
@@ -219,6 +219,6 @@ function limitUsageRows({ limit, uses }: LimitStatus): readonly (readonly Cell[]
   ]);
 }
 
-function limitJson({ scope, name, isDryRun, ...numbers }: Limit): object {
+function limitJson({ scope, name, isDryRun, ...numbers }: UsageLimit): object {
   return { [scope]: keyToJson(Buffer.from(name, "latin1")), ...numbers, dryRun: isDryRun };
 }

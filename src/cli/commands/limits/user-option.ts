@@ -11,11 +11,11 @@ interface UserFlagOccurrence {
 }
 
 export function withUserFlagAsLimitTarget(command: CliCommand): CliCommand {
-  return { ...command, run: async (args) => command.run(rewriteUserFlagToForUser(command, args)) };
+  return { ...command, run: async (args) => command.run(disambiguateUserFlag(command, args)) };
 }
 
 /** Finds the --user flag that names the user to limit, and renames that flag to --for-user. Throws UsageError. */
-function rewriteUserFlagToForUser({ options }: CliCommand, args: readonly string[]): readonly string[] {
+function disambiguateUserFlag({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserFlagOccurrence[] = [];
   for (let at = 0; at < args.length; at++) {
     const [, name, value] = /^--([^=]+)(=)?/.exec(args[at] ?? "") ?? [];

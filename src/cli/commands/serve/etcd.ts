@@ -6,12 +6,12 @@ import { defaultConfig, type Config } from "../../../base/config/config.ts";
 import { formatUrl } from "../../../base/config/peers.ts";
 import { retentionOf } from "../../../base/config/retention.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
-import { DEFAULT_OPTIONS, type MemberOptions } from "../../../server/options.ts";
+import { DEFAULT_OPTIONS, type ServerOptionsWithoutId } from "../../../server/options.ts";
 import type { ServingMember } from "../../../server/server.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import { CHECK_FLAG, dryRunStartup, isCheckFlag } from "../../etcd/check.ts";
-import { clientLimitsFromFlags } from "../../etcd/client-limits.ts";
+import { PREFLIGHT_CHECK_FLAG, dryRunStartup, isCheckFlag } from "../../etcd/check.ts";
+import { apiOptionsFromFlags } from "../../etcd/client-limits.ts";
 import { ETCD_FLAGS_HELP_TEXT } from "../../etcd/flag-help.ts";
 import { SUPPORTED_FLAGS, type EtcdFlags, type ParsedEtcdSettings } from "../../etcd/flag-table.ts";
 import { dataDirectoryOf } from "../../etcd/flags.ts";
@@ -31,7 +31,7 @@ import { buildClientPorts, buildPeerPortOptions } from "../../etcd/ports.ts";
 import { openLogOutputs, withInvalidLogFlagsIgnored } from "../../etcd/log-outputs.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { reexecUnlessBunTuned } from "../../shared/execute-again.ts";
-import { verifiesPeerAddressesByDefault, writeAddressCheckMarker } from "../../etcd/source-check.ts";
+import { verifiesPeerAddressesByDefault, keepPeerAddressCheckEnabled } from "../../etcd/source-check.ts";
 import { raftTimingFromFlags } from "../../etcd/timing.ts";
 import {
   CLIENT_FLAGS_IGNORED_IF_INVALID,
@@ -47,7 +47,7 @@ import { RAFTKV_VERSION } from "../version.ts";
 import { reconcileWithEtcdMemberDir } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
-import type { AutomaticIntent } from "../../../server/lifecycle/model/intent.ts";
+import type { AutoJoinIntent } from "../../../server/lifecycle/model/intent.ts";
 
 /** The minimum interval of watch progress notifications, as in etcd. */
 const MIN_PROGRESS_NOTIFY_INTERVAL_MS = 100;
@@ -57,7 +57,7 @@ export const etcdCommand: CliCommand = {
   summary: "Run one server with the flags and the ports of etcd",
   details: ETCD_FLAGS_HELP_TEXT,
   arguments: {},
-  options: { ...SUPPORTED_FLAGS, check: CHECK_FLAG },
+  options: { ...SUPPORTED_FLAGS, check: PREFLIGHT_CHECK_FLAG },
   examples: ["etcd --data-dir /var/lib/raftkv", "etcd --check --data-dir /var/lib/etcd"],
   async run(args) {
     if (args.includes("-help")) return successResult(commandHelp(etcdCommand), {});
@@ -100,9 +100,9 @@ async function startAsEtcd(settings: ParsedEtcdSettings, stop: AbortSignal): Pro
   const server = await startMember({
     ...options,
     intent,
-    conversion: await prepareEtcdConversion(flags, stateDirectory),
+    pendingEtcdConversion: await prepareEtcdConversion(flags, stateDirectory),
   });
-  if (checksSources) await writeAddressCheckMarker(stateDirectory);
+  if (checksSources) await keepPeerAddressCheckEnabled(stateDirectory);
   return server;
 }
 
@@ -111,14 +111,10 @@ async function buildMemberOptions(
   identity: DiscoveredIdentity,
   stateDirectory: string,
   stop: AbortSignal,
-): Promise<MemberOptions> {
+): Promise<ServerOptionsWithoutId> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const limits = await withInvalidFlagsIgnored(
-    settings,
-    TOKEN_FLAGS_IGNORED_IF_INVALID,
-    clientLimitsFromFlags,
-  );
+  const limits = await withInvalidFlagsIgnored(settings, TOKEN_FLAGS_IGNORED_IF_INVALID, apiOptionsFromFlags);
   const peers = await withInvalidFlagsIgnored(settings, PEER_FLAGS_IGNORED_IF_INVALID, (usable) =>
     buildPeerPortOptions(usable, stateDirectory),
   );
@@ -127,7 +123,7 @@ async function buildMemberOptions(
     system: systemWithClusterSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
     rootPassword: await readInitialRootPassword(flags, process.env),
     requiresAuth: flags["require-auth"],
-    awaitsStandby: flags["await-standby"],
+    waitsToBecomeStandby: flags["await-standby"],
     hasRestoreFlag: flags.restore !== null,
     hasEtcdFlags: true,
     ...limits,
@@ -157,7 +153,7 @@ async function buildMemberOptions(
   };
 }
 
-function buildAutoJoinIntent({ flags, selfAndPeers }: DiscoveredIdentity): AutomaticIntent | null {
+function buildAutoJoinIntent({ flags, selfAndPeers }: DiscoveredIdentity): AutoJoinIntent | null {
   if (selfAndPeers === null || !flags["auto-join"]) return null;
   const platform = flags["stateful-set"] === null ? null : statefulSetPlatform(flags["stateful-set"]);
   return {
@@ -181,9 +177,9 @@ function configFromEtcdFlags(flags: EtcdFlags): Config {
     ...config,
     corruptCheckMs: flags["corrupt-check-time"] ?? config.corruptCheckMs,
     tracksUsageStatistics: !flags["no-accounting"],
-    slowLogThresholds: {
-      callMs: flags["warning-unary-request-duration"] || config.slowLogThresholds.callMs,
-      applyMs: flags["warning-apply-duration"] || config.slowLogThresholds.applyMs,
+    slowCallThresholds: {
+      callMs: flags["warning-unary-request-duration"] || config.slowCallThresholds.callMs,
+      applyMs: flags["warning-apply-duration"] || config.slowCallThresholds.applyMs,
     },
     raft,
     retention: retentionOf(flags["auto-compaction-mode"], flags["auto-compaction-retention"]),

@@ -1,13 +1,13 @@
 import { dirname, resolve } from "node:path";
 import { isLoopback } from "../../../base/loopback.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
-import type { Seed } from "../../../frontend/seed-search.ts";
+import type { SeedServer } from "../../../frontend/seed-search.ts";
 import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
 import { formatAddress, listenHosts } from "../../../base/config/peers.ts";
 import { integerReader, oneOf, portReader } from "../../../base/config/value-reader.ts";
 import {
   startFrontend,
-  startRoutingFrontend,
+  startFrontendWithoutSupervisor,
   type CommonFrontendOptions,
   type FrontendOptions,
 } from "../../../frontend/frontend.ts";
@@ -16,7 +16,7 @@ import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
 import { Authenticator } from "../../../auth/identity.ts";
 import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
 import { backupAgentCommandLine } from "../backup/backup-to.ts";
-import { command, flag, option } from "../../shared/command.ts";
+import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { checkInsecureExposure, configureProcess } from "../../shared/configuration.ts";
 import {
   ALLOW_WEAK_CERTIFICATES_FLAG,
@@ -32,15 +32,15 @@ import {
   directoryPathReader,
   filePathReader,
   retentionSecondsReader,
-  seedListReader,
+  seedAddressListReader,
   timeoutMsReader,
 } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { RAFTKV_VERSION } from "../version.ts";
-import type { ForcedStart } from "../../../server/lifecycle/model/intent.ts";
+import type { ForceNewClusterIntent } from "../../../server/lifecycle/model/intent.ts";
 
 /** The default command, which runs when no command name is given. */
-export const frontendCommand = command({
+export const frontendCommand = defineCommand({
   name: "",
   summary:
     "Run a frontend: it starts the servers of a cluster on this machine and routes clients to the leader",
@@ -51,13 +51,13 @@ export const frontendCommand = command({
       integerReader(1, MAX_MEMBERS),
       "Start the cluster on disk or, if there is none, a new one of N servers",
     ),
-    "force-new-cluster": flag(
+    "force-new-cluster": booleanFlag(
       "After a majority of the servers is lost for good: go on with the one that has the most complete log",
     ),
     ...REVISION_BUMP_OPTIONS,
     servers: option(
       "ADDRESSES",
-      seedListReader,
+      seedAddressListReader,
       "Start no servers. Route to the running cluster that has servers at these addresses",
     ),
     "backup-to": option(
@@ -162,7 +162,7 @@ function supervisingFrontendService(
   base: CommonFrontendOptions & Pick<FrontendOptions, "agentCommand" | "sharesMachine">,
   command: readonly string[],
   initialServers: number | null,
-  forced: ForcedStart | null,
+  forced: ForceNewClusterIntent | null,
 ): Service {
   const { config } = base;
   return {
@@ -181,10 +181,11 @@ function supervisingFrontendService(
       return {
         startupMessage: startupBanner(config, {
           serversSummary: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
-          notes: forced === null ? existingClusterNotice(frontend.existingMemberCount, initialServers) : [],
+          noticeLines:
+            forced === null ? existingClusterNotice(frontend.existingMemberCount, initialServers) : [],
           exampleCommands:
             frontend.existingMemberCount === null && initialServers === null ? ["new-cluster 3"] : [],
-          closingLine: "Ctrl-C stops the frontend and its servers.",
+          howToStopHint: "Ctrl-C stops the frontend and its servers.",
         }),
         stopped: new Promise<void>(() => {}),
         stop: () => frontend.stop(),
@@ -214,12 +215,12 @@ function existingClusterNotice(size: number | null, requested: number | null): r
 }
 
 /** Returns a frontend that only routes calls to a running cluster, and starts no servers itself. */
-function routingFrontendService(base: CommonFrontendOptions, seeds: readonly Seed[]): Service {
+function routingFrontendService(base: CommonFrontendOptions, seeds: readonly SeedServer[]): Service {
   return {
     kind: "service",
     name: "frontend",
     async start() {
-      const frontend = await startRoutingFrontend({
+      const frontend = await startFrontendWithoutSupervisor({
         ...base,
         seeds,
         version: RAFTKV_VERSION,
@@ -228,9 +229,9 @@ function routingFrontendService(base: CommonFrontendOptions, seeds: readonly See
       return {
         startupMessage: startupBanner(base.config, {
           serversSummary: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
-          notes: [],
+          noticeLines: [],
           exampleCommands: [],
-          closingLine: "Ctrl-C stops the frontend. The servers keep running.",
+          howToStopHint: "Ctrl-C stops the frontend. The servers keep running.",
         }),
         stopped: new Promise<void>(() => {}),
         stop: () => frontend.stop(),
@@ -241,15 +242,15 @@ function routingFrontendService(base: CommonFrontendOptions, seeds: readonly See
 
 interface StartupBannerParts {
   readonly serversSummary: string;
-  readonly notes: readonly string[];
+  readonly noticeLines: readonly string[];
   /** Commands to try first. */
   readonly exampleCommands: readonly string[];
-  readonly closingLine: string;
+  readonly howToStopHint: string;
 }
 
 function startupBanner(
   config: Config,
-  { serversSummary, notes, exampleCommands, closingLine }: StartupBannerParts,
+  { serversSummary, noticeLines, exampleCommands, howToStopHint }: StartupBannerParts,
 ): Output {
   const address = `127.0.0.1:${config.frontEnd.port}`;
   const program = Bun.isStandaloneExecutable ? process.argv0 : `bun ${process.argv[1] ?? "src/main.ts"}`;
@@ -265,14 +266,14 @@ function startupBanner(
   const places = isEverywhere ? [bound] : new Set([address, bound]);
   const stdout = [
     `RaftKV ${RAFTKV_VERSION}: the frontend listens on ${[...places].join(" and ")}; ${serversSummary}`,
-    ...(notes.length === 0 ? [] : ["", ...notes]),
+    ...(noticeLines.length === 0 ? [] : ["", ...noticeLines]),
     "",
     ...[...exampleCommands, "put greeting hello", "get greeting", "status"].map(
       (line) => `  ${[program, line, ...options].join(" ")}`,
     ),
     "",
     `Dashboard: ${clientPortFiles === null ? "http" : "https"}://${address}/`,
-    closingLine,
+    howToStopHint,
   ].join("\n");
   return { stdout, stderr: null, json: { version: RAFTKV_VERSION, address, pid: process.pid } };
 }

@@ -10,21 +10,21 @@ import {
 } from "../../../base/config/peers.ts";
 import { oneOf, serverIdReader } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
-import { Addresses } from "../../../net/member-addresses.ts";
+import { MemberAddressBook } from "../../../net/member-addresses.ts";
 import { etcdRequestSizeLimit } from "../../../net/wire/arguments.ts";
 import {
   DEFAULT_OPTIONS,
   type PeerListenOptions,
   type ServerOptions,
-  type MemberOptions,
+  type ServerOptionsWithoutId,
 } from "../../../server/options.ts";
 import { MEMBER_BUN_TUNING } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
-import { RESTORE_OPTIONS, detectArchiveSource } from "../../shared/archive/restore-options.ts";
-import { command, flag, option } from "../../shared/command.ts";
+import { RESTORE_OPTIONS, detectArchiveToRestore } from "../../shared/archive/restore-options.ts";
+import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { checkInsecureExposure, clientPortTls, configureProcess } from "../../shared/configuration.ts";
 import {
   ALLOW_WEAK_CERTIFICATES_FLAG,
@@ -33,7 +33,7 @@ import {
   SECRET_FILE_OPTION,
   TLS_OPTIONS,
 } from "../../shared/options.ts";
-import { loopbackNameWarning } from "../../shared/own-name.ts";
+import { warningIfOwnHostIsLoopback } from "../../shared/own-name.ts";
 import { UsageError, type Output } from "../../shared/result.ts";
 import { REVISION_BUMP_OPTIONS, revisionBumpFromFlags } from "../../shared/revision-bump.ts";
 import {
@@ -55,7 +55,7 @@ const MAX_PORT = 65_535;
 /** Hosts that expand to several listen addresses. */
 const MULTI_ADDRESS_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
 
-export const serverCommand = command({
+export const serverCommand = defineCommand({
   name: "--mode server",
   summary: "Run one server of a cluster",
   details:
@@ -66,14 +66,14 @@ export const serverCommand = command({
   options: {
     mode: option("MODE", oneOf(["server"]), "Run a server instead of a frontend", "server"),
     id: option("ID", serverIdReader, "Id of this server: 0, 1, 2, … Required"),
-    bootstrap: flag("Create the files of this server, as a member of a new cluster. Needs --peers"),
+    bootstrap: booleanFlag("Create the files of this server, as a member of a new cluster. Needs --peers"),
     restore: option(
       "FILE|ARCHIVE",
       filePathReader,
       "With --bootstrap: begin with the data of this snapshot or archive. Every server needs the same one",
     ),
     ...RESTORE_OPTIONS,
-    "force-new-cluster": flag(
+    "force-new-cluster": booleanFlag(
       "After a majority of the servers is lost for good: make this one a cluster of one, with all its data",
     ),
     ...REVISION_BUMP_OPTIONS,
@@ -82,11 +82,11 @@ export const serverCommand = command({
       addressListReader,
       'Create the files of this server, and wait until "raftkv member add" adds it to the cluster at these addresses',
     ),
-    rejoin: flag(
+    rejoin: booleanFlag(
       "Create the files of this server again after its disk was lost, while a majority of the servers is running. Needs " +
         "--peers and --cluster-id",
     ),
-    "auto-rejoin": flag(
+    "auto-rejoin": booleanFlag(
       "With --bootstrap: rejoin if this server has no files, and a running cluster knows it",
     ),
     peers: option(
@@ -141,7 +141,7 @@ export const serverCommand = command({
       peers,
       clusterId: values["cluster-id"],
       revisionBump: values.restore === null ? 0 : bump,
-      archive: detectArchiveSource(values.restore, values, "--restore ARCHIVE"),
+      archive: detectArchiveToRestore(values.restore, values, "--restore ARCHIVE"),
       ...values,
     });
     if (values["auto-rejoin"] && !values.bootstrap)
@@ -167,12 +167,12 @@ export const serverCommand = command({
         // Warn if this server's host name resolves to a loopback address. The lookup runs in the background, so that
         // slow DNS does not delay startup.
         if (values.listen === null && peers !== null)
-          void loopbackNameWarning(id, peers).then(
+          void warningIfOwnHostIsLoopback(id, peers).then(
             (text) => text === null || createLogger("server").warn(text),
           );
-        const addresses = new Addresses(config, via ?? []);
+        const addresses = new MemberAddressBook(config, via ?? []);
         const own = addresses.advertisedAddress({ id, address: ownAddress });
-        const options: MemberOptions = {
+        const options: ServerOptionsWithoutId = {
           ...DEFAULT_OPTIONS,
           requestLimits: { ...DEFAULT_OPTIONS.requestLimits, maxBytes: etcdRequestSizeLimit(config.limits) },
           ...clientPortOptions(
@@ -188,7 +188,7 @@ export const serverCommand = command({
             id,
             ownAddresses: [own],
             creationMethod: creation,
-            rejoinsIfListed: values["auto-rejoin"],
+            rejoinsIfListedByCluster: values["auto-rejoin"],
             forceNewCluster: forced,
           },
           hasRestoreFlag: values.restore !== null,
@@ -272,7 +272,7 @@ function creationMethodFromFlags({
       members: voters,
       origin: { token: null, backupPath: restore, archive, revisionBump },
       ...(name === null ? {} : { clusterId: name }),
-      flagsThatMustMatch: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
+      flagNamesForMismatchError: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
     };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");

@@ -14,12 +14,12 @@ import {
 } from "../../../sim/faults/fault-kinds.ts";
 import { settingsFromSeed, type SimulationSettings } from "../../../sim/settings.ts";
 import { UsageError } from "../../shared/result.ts";
-import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
+import { lazyZodSchema } from "../../../base/shapes/lazy-shape.ts";
 
 /** The upper limit of every duration setting: an hour of simulated time. */
 const MAX_DURATION_US = 3_600_000_000;
 
-const settingsSchema = lazyShape((z) => {
+const settingsSchema = lazyZodSchema((z) => {
   const positive = (max: number) => z.int().min(1).max(max);
   const microseconds = z.int().min(1).max(MAX_DURATION_US);
   const probability = z.number().min(0).max(1);

@@ -1,12 +1,12 @@
 import { availableParallelism } from "node:os";
 import { integerReader, type ValueReader } from "../../../base/config/value-reader.ts";
-import { runCampaign } from "../../../sim/campaign/campaign.ts";
+import { simulateSeedsAndReport } from "../../../sim/campaign/campaign.ts";
 import type { SimulationReport } from "../../../sim/campaign/report.ts";
 import { runSingleSeed } from "../../../sim/campaign/single-run.ts";
 import { settingsFromSeed } from "../../../sim/settings.ts";
-import { command, flag, option } from "../../shared/command.ts";
+import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
-import { anyTextReader } from "../../shared/values.ts";
+import { verbatimTextReader } from "../../shared/values.ts";
 import { playbackService } from "./simulate-open.ts";
 import { parseSimulationSettings } from "./simulate-settings.ts";
 
@@ -17,7 +17,7 @@ const firstSeedReader: ValueReader<number> = {
   read: (text) => (text === "random" ? Math.floor(Math.random() * 2 ** 32) : seedReader.read(text)),
 };
 
-export const simulateCommand = command({
+export const simulateCommand = defineCommand({
   name: "simulate",
   summary: "Test RaftKV itself: run simulated clusters under faults and check every property",
   details:
@@ -27,12 +27,16 @@ export const simulateCommand = command({
     seeds: option("N", integerReader(1, 100_000_000), "Number of seeds to run", "100"),
     from: option("SEED", firstSeedReader, 'The first seed, or "random"', "1"),
     jobs: option("N", integerReader(1, 256), "Number of processes. If not given, one for each core"),
-    replay: flag("Run every seed twice and fail if the two runs differ"),
+    replay: booleanFlag("Run every seed twice and fail if the two runs differ"),
     seed: option("SEED", seedReader, "Run only this seed, and describe the run"),
-    trace: flag("With --seed: print every event"),
-    open: flag("With --seed: play the run back in a browser, until Ctrl-C"),
-    settings: option("JSON", anyTextReader, "With --seed: settings that replace those that the seed draws"),
-    minimise: flag("With --seed: if the run fails, look for a smaller run that also fails"),
+    trace: booleanFlag("With --seed: print every event"),
+    open: booleanFlag("With --seed: play the run back in a browser, until Ctrl-C"),
+    settings: option(
+      "JSON",
+      verbatimTextReader,
+      "With --seed: settings that replace those that the seed draws",
+    ),
+    minimise: booleanFlag("With --seed: if the run fails, look for a smaller run that also fails"),
   },
   examples: [
     "simulate --seeds 1000",
@@ -50,7 +54,10 @@ export const simulateCommand = command({
         runsEachSeedTwice: replay,
         workerCount: jobs ?? availableParallelism(),
       };
-      return { kind: "job", run: async (signal) => reportToCliResult(await runCampaign(campaign, signal)) };
+      return {
+        kind: "job",
+        run: async (signal) => reportToCliResult(await simulateSeedsAndReport(campaign, signal)),
+      };
     }
     const runSettings = settings === null ? settingsFromSeed(seed) : parseSimulationSettings(seed, settings);
     const run = { seed, settings: runSettings, trace, runsSeedTwice: replay, minimise };

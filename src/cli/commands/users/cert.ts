@@ -15,7 +15,7 @@ import {
   type CertificateWithKey,
   type CertificateSubject,
 } from "../../shared/certificates.ts";
-import { argument, command, option } from "../../shared/command.ts";
+import { argument, defineCommand, option } from "../../shared/command.ts";
 import { successResult, type CliResult } from "../../shared/result.ts";
 import { clientNameReader, directoryPathReader, hostListReader } from "../../shared/values.ts";
 
@@ -28,7 +28,7 @@ const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "::1"];
 
 const validityDaysReader = integerReader(1, 36_500);
 
-export const certServerCommand = command({
+export const certServerCommand = defineCommand({
   name: "cert server",
   summary: "Create a certificate for servers and frontends",
   details:
@@ -53,7 +53,7 @@ export const certServerCommand = command({
     }),
 });
 
-export const certClientCommand = command({
+export const certClientCommand = defineCommand({
   name: "cert client",
   summary: "Create a certificate for a client",
   details: "Run this where the certificate of the servers was created: the same CA signs both.",
@@ -63,7 +63,7 @@ export const certClientCommand = command({
   run: ({ name, days }) => issueCertificateFiles(name, { commonName: name, hosts: [], validityDays: days }),
 });
 
-export const certCaCommand = command({
+export const certCaCommand = defineCommand({
   name: "cert ca",
   summary: "Replace the CA that signs the certificates",
   details:
@@ -74,7 +74,7 @@ export const certCaCommand = command({
     "The key of the old CA is kept in ca.replaced-<time>. Delete that directory after the change.",
   async run() {
     const fs = new OsFileSystem();
-    const old = (await readText(fs, CA_CERT_PATH)) ?? "";
+    const old = (await readPemFile(fs, CA_CERT_PATH)) ?? "";
     const ca = await createCa();
     const oldFiles = old === "" ? null : await backUpFiles(fs, CA_DIRECTORY, ["ca.key", "ca.crt"]);
     await writeFiles(fs, CA_DIRECTORY, { "ca.key": ca.key, "ca.crt": ca.cert + old });
@@ -121,7 +121,7 @@ async function issueCertificateFiles(directory: string, subject: CertificateSubj
 
 /** Resolves to the certificate in `directory`; null if it is missing or invalid. */
 async function readCertificate(fs: OsFileSystem, directory: string): Promise<X509Certificate | null> {
-  const text = await readText(fs, join(directory, "tls.crt"));
+  const text = await readPemFile(fs, join(directory, "tls.crt"));
   try {
     return text === null ? null : new X509Certificate(text);
   } catch {
@@ -138,7 +138,7 @@ function isIssuedByOneOf(certificate: X509Certificate, cas: string): boolean {
 async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly string[]): Promise<string> {
   const aside = timestampedSetAsidePath(directory, new Date());
   for (const name of names) {
-    const text = await readText(fs, join(directory, name));
+    const text = await readPemFile(fs, join(directory, name));
     if (text !== null) await writeFiles(fs, aside, { [name]: text });
   }
   return aside;
@@ -147,8 +147,8 @@ async function backUpFiles(fs: OsFileSystem, directory: string, names: readonly 
 async function findOrCreateCa(
   fs: OsFileSystem,
 ): Promise<{ readonly ca: CertificateWithKey; readonly isNew: boolean }> {
-  const cert = await readText(fs, CA_CERT_PATH);
-  const key = await readText(fs, CA_KEY_PATH);
+  const cert = await readPemFile(fs, CA_CERT_PATH);
+  const key = await readPemFile(fs, CA_KEY_PATH);
   if (cert !== null && key !== null) return { ca: { cert, key }, isNew: false };
   if (cert !== null || key !== null) {
     const missing = cert === null ? CA_CERT_PATH : CA_KEY_PATH;
@@ -159,7 +159,7 @@ async function findOrCreateCa(
   return { ca, isNew: true };
 }
 
-async function readText(fs: OsFileSystem, path: string): Promise<string | null> {
+async function readPemFile(fs: OsFileSystem, path: string): Promise<string | null> {
   const bytes = await fs.readFile(path);
   return bytes === null ? null : pemText(bytes);
 }

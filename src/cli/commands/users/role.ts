@@ -1,11 +1,11 @@
 /** `raftkv role …`: manages roles and their permissions. */
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import type { EtcdPermission } from "../../../cli-client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag, option } from "../../shared/command.ts";
-import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, keyOrPrefixFields } from "../../shared/keys.ts";
+import { argument, booleanFlag, option } from "../../shared/command.ts";
+import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable } from "../../shared/table.ts";
 import { userOrRoleNameReader, utf8TextReader } from "../../shared/values.ts";
@@ -18,7 +18,7 @@ const ACCESS_TEXT = { READ: "read", WRITE: "write", READWRITE: "read and write" 
 const KEY_ARGUMENT = argument(utf8TextReader, "The key, or the prefix, or the first key of a range");
 
 const RANGE_OPTIONS = {
-  prefix: flag("All keys that begin with KEY"),
+  prefix: booleanFlag("All keys that begin with KEY"),
   "range-end": option("KEY", utf8TextReader, "All keys from KEY to the last one before this"),
   ...BASE64_OPTION,
 };
@@ -60,7 +60,7 @@ export const roleAddCommand = clientCommand({
   examples: ["role add web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleAdd", { name: role });
-    return successResult(`created the role ${printable(role)}`, { ok: true, role });
+    return successResult(`created the role ${escapeUnprintable(role)}`, { ok: true, role });
   },
 });
 
@@ -80,7 +80,7 @@ export const roleGrantCommand = clientCommand({
     const range = selectedRange(key, options);
     const perm = { permType: PERMISSION_TYPES[access], ...range };
     await etcd.call("Auth/RoleGrantPermission", { name: role, perm });
-    const text = `the role ${printable(role)} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
+    const text = `the role ${escapeUnprintable(role)} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
     return successResult(text, { ok: true, role });
   },
 });
@@ -97,7 +97,7 @@ export const roleRevokeCommand = clientCommand({
   async run({ role, key, etcd, ...options }) {
     const range = selectedRange(key, options);
     await etcd.call("Auth/RoleRevokePermission", { role, ...range });
-    return successResult(`the role ${printable(role)} has lost its right to ${describeKeys(range)}`, {
+    return successResult(`the role ${escapeUnprintable(role)} has lost its right to ${describeKeys(range)}`, {
       ok: true,
       role,
     });
@@ -112,7 +112,7 @@ export const roleDeleteCommand = clientCommand({
   examples: ["role delete web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleDelete", { role });
-    return successResult(`deleted the role ${printable(role)}`, { ok: true, role });
+    return successResult(`deleted the role ${escapeUnprintable(role)}`, { ok: true, role });
   },
 });
 
@@ -129,7 +129,7 @@ function selectedRange(text: string, { prefix, "range-end": end, base64 }: Range
   if (prefix && end !== null) throw new UsageError("--prefix and --range-end exclude each other");
   if (text === "" && !prefix) throw new UsageError("KEY must not be empty without --prefix");
   const key = argumentBytes(text, base64);
-  return { range_end: argumentBytes(end ?? "", base64), ...keyOrPrefixFields(key, prefix) };
+  return { range_end: argumentBytes(end ?? "", base64), ...toKeyAndRangeEnd(key, prefix) };
 }
 
 function describeKeys({ key, range_end: end }: KeyRange): string {

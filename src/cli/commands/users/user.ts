@@ -1,9 +1,9 @@
 /** `raftkv user …`: manages users. */
-import { printable } from "../../../base/observability/printable.ts";
+import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, flag, option } from "../../shared/command.ts";
-import { askPassword, readCandidatePasswords } from "../../shared/password.ts";
+import { argument, booleanFlag, option } from "../../shared/command.ts";
+import { askPassword, readPasswordsToTry } from "../../shared/password.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderTable } from "../../shared/table.ts";
 import { userOrRoleNameReader, filePathReader } from "../../shared/values.ts";
@@ -50,7 +50,7 @@ export const userAddCommand = clientCommand({
   details: 'A new user may do nothing, until it gets a role with "raftkv user grant".',
   arguments: { name: USER_ARGUMENT },
   options: {
-    "without-password": flag("Let the user in only with a certificate"),
+    "without-password": booleanFlag("Let the user in only with a certificate"),
     ...NEW_PASSWORD_OPTION,
   },
   defaultTimeoutSeconds: 5,
@@ -62,7 +62,7 @@ export const userAddCommand = clientCommand({
 
     const password = withoutPassword ? "" : await readNewPassword(name, file);
     await etcd.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
-    return successResult(`created the user ${printable(name)}`, { ok: true, name });
+    return successResult(`created the user ${escapeUnprintable(name)}`, { ok: true, name });
   },
 });
 
@@ -77,7 +77,7 @@ export const userPasswordCommand = clientCommand({
   async run({ name, [NEW_PASSWORD_FILE_FLAG]: file, etcd }) {
     const password = await readNewPassword(name, file);
     await etcd.call("Auth/UserChangePassword", { name, password });
-    return successResult(`changed the password of ${printable(name)}`, { ok: true, name });
+    return successResult(`changed the password of ${escapeUnprintable(name)}`, { ok: true, name });
   },
 });
 
@@ -90,7 +90,11 @@ export const userGrantCommand = clientCommand({
   examples: ["user grant alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserGrantRole", { user: name, role });
-    return successResult(`${printable(name)} has the role ${printable(role)} now`, { ok: true, name, role });
+    return successResult(`${escapeUnprintable(name)} has the role ${escapeUnprintable(role)} now`, {
+      ok: true,
+      name,
+      role,
+    });
   },
 });
 
@@ -102,11 +106,14 @@ export const userRevokeCommand = clientCommand({
   examples: ["user revoke alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserRevokeRole", { name, role });
-    return successResult(`${printable(name)} does not have the role ${printable(role)} any more`, {
-      ok: true,
-      name,
-      role,
-    });
+    return successResult(
+      `${escapeUnprintable(name)} does not have the role ${escapeUnprintable(role)} any more`,
+      {
+        ok: true,
+        name,
+        role,
+      },
+    );
   },
 });
 
@@ -118,12 +125,12 @@ export const userDeleteCommand = clientCommand({
   examples: ["user delete alice"],
   async run({ name, etcd }) {
     await etcd.call("Auth/UserDelete", { name });
-    return successResult(`deleted the user ${printable(name)}`, { ok: true, name });
+    return successResult(`deleted the user ${escapeUnprintable(name)}`, { ok: true, name });
   },
 });
 
 async function readNewPassword(user: string, file: string | null): Promise<string> {
-  if (file !== null) return (await readCandidatePasswords(file))[0];
+  if (file !== null) return (await readPasswordsToTry(file))[0];
   // The operator may have typed NAME:PASSWORD by mistake, so the prompt hides the part of the name after a colon.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "

@@ -15,7 +15,7 @@ const BITNAMI_UID = 1001;
  * Matches variables of the form NAME_FILE, which name a file that holds the value of NAME. ETCD_ROOT_PASSWORD_FILE does
  * not match, because the flag parser reads it as --root-password-file.
  */
-const FILE_SUFFIX_VARIABLE_PATTERN =
+const FILE_BACKED_ENV_VAR_PATTERN =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
 
 /** Returns the environment with etcd's variables in place of Bitnami's. Throws UsageError. */
@@ -29,7 +29,7 @@ export function translateBitnamiEnv(
     ETCD_INIT_SNAPSHOTS_DIR: snapshots,
     ETCD_INIT_SNAPSHOT_FILENAME: snapshot,
     ...environment
-  } = expandFileAndCfgVariables(given);
+  } = expandBitnamiEnvVariables(given);
   if (isYes(restores)) {
     if (!snapshot) throw new UsageError("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME");
     environment["ETCD_RESTORE"] ||= join(snapshots || join(container.root, "init-snapshot"), snapshot);
@@ -60,10 +60,10 @@ export function translateBitnamiEnv(
  * Expands two forms of Bitnami's variables. NAME_FILE sets NAME to the content of a file, and ETCD_CFG_NAME sets
  * ETCD_NAME. Both forms replace any value that the target variable already has.
  */
-function expandFileAndCfgVariables(given: EnvVariables): Record<string, string | undefined> {
+function expandBitnamiEnvVariables(given: EnvVariables): Record<string, string | undefined> {
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {
-    const isInFile = FILE_SUFFIX_VARIABLE_PATTERN.test(name);
+    const isInFile = FILE_BACKED_ENV_VAR_PATTERN.test(name);
     const plain = isInFile
       ? name.replace(/_FILE$/, "")
       : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");

@@ -14,7 +14,7 @@ export function thisMachine(): LocalMachine {
   return {
     hostName: hostname().toLowerCase(),
     lookUpSrvTargets: (service) => new SystemNameResolver().lookUpSrvTargets(service),
-    addressesOf: (host) => OS_NAME_SERVICE.addressesOf(host),
+    addressesOf: (host) => OS_NAME_SERVICE.lookUp(host),
     hasAddress: isLocalInterfaceIp,
   };
 }

@@ -26,7 +26,12 @@ import {
   peerListFromPattern,
   namedPeerFromUrl,
 } from "./peer-lists.ts";
-import { asInitialCluster, nameUrlsAfterHosts, findOwnSrvRecord, lookUpSrvPeerUrls } from "./srv-records.ts";
+import {
+  asInitialCluster,
+  derivePeerNamesFromHosts,
+  findOwnSrvRecord,
+  lookUpSrvPeerUrls,
+} from "./srv-records.ts";
 
 const DNS_RETRY_DELAY_MS = 2000;
 /** A file in the data directory that caches the URL of the member's SRV record, so that a restart needs no DNS. */
@@ -39,14 +44,14 @@ export interface DiscoveredIdentity {
   readonly selfAndPeers: Pick<AutoJoinSettings, "self" | "peers"> | null;
 }
 
-/** Retries `discoverIdentity` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
+/** Retries `discoverOwnNameAndUrls` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
 export async function waitForIdentity(
   settings: ParsedEtcdSettings,
   stop: AbortSignal,
 ): Promise<DiscoveredIdentity> {
   for (; ; await Bun.sleep(DNS_RETRY_DELAY_MS)) {
     try {
-      const identity = await discoverIdentity(settings);
+      const identity = await discoverOwnNameAndUrls(settings);
       await cacheOwnSrvRecord(identity);
       return identity;
     } catch (error) {
@@ -60,7 +65,7 @@ export async function waitForIdentity(
  * Discovers the member's name and URLs without writing files. Rejects with UsageError for invalid flags, and with
  * RaftKvError "unavailable" if the member cannot be found in DNS yet.
  */
-export async function discoverIdentity(
+export async function discoverOwnNameAndUrls(
   given: ParsedEtcdSettings,
   machine: LocalMachine = thisMachine(),
 ): Promise<DiscoveredIdentity> {
@@ -152,7 +157,9 @@ async function identityFromDns(
   const { flags } = settings;
   const identityAt = (url: ServerUrl, all: readonly ServerUrl[]): DiscoveredIdentity => {
     const own = { ...url, name: flags.name };
-    const peers = peerListFromUrls(async () => nameUrlsAfterHosts(await lookUpSrvPeerUrls(flags, machine)));
+    const peers = peerListFromUrls(async () =>
+      derivePeerNamesFromHosts(await lookUpSrvPeerUrls(flags, machine)),
+    );
     return {
       flags: { ...withDefaultUrls(settings, own), "initial-cluster": asInitialCluster(all, own) },
       selfAndPeers: { self: namedPeerFromUrl(own), peers },

@@ -3,7 +3,7 @@ import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
 import {
   type PeerList,
   type NamedPeer,
-  candidateOrdinals,
+  possibleOrdinalsIn,
 } from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { UsageError } from "../../shared/result.ts";
@@ -49,12 +49,12 @@ export function peerListFromPattern(pattern: string, initialMembers: readonly Na
   return {
     ...peerListFromUrls(async () => initialMembers),
     at,
-    ordinalOf: (address) => candidateOrdinals(address).find((n) => at(n)?.address === address) ?? null,
+    ordinalOf: (address) => possibleOrdinalsIn(address).find((n) => at(n)?.address === address) ?? null,
   };
 }
 
 /** Returns the member with this name in an --initial-cluster pattern; null if the name does not fit the pattern. */
 export function findMemberInPattern(pattern: string, name: string): NamedPeerUrl | null {
-  const members = candidateOrdinals(name).map((n) => expandMemberPattern(pattern, n));
+  const members = possibleOrdinalsIn(name).map((n) => expandMemberPattern(pattern, n));
   return members.find((member) => member?.name === name) ?? null;
 }

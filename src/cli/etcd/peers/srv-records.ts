@@ -46,7 +46,7 @@ export async function lookUpSrvPeerUrls(
  * Names each SRV target after its host. The local --name is ignored, because all members must derive the same names.
  * Otherwise they could disagree about which member the flag --survivor refers to.
  */
-export function nameUrlsAfterHosts(urls: readonly ServerUrl[]): readonly NamedPeerUrl[] {
+export function derivePeerNamesFromHosts(urls: readonly ServerUrl[]): readonly NamedPeerUrl[] {
   const areDistinct = new Set(urls.map(({ host }) => shortHostName(host))).size === urls.length;
   return Array.from(urls, (url) => {
     const name = areDistinct ? shortHostName(url.host) : `${url.host}-${url.port}`;

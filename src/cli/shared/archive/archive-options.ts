@@ -1,13 +1,13 @@
 /** The argument ARCHIVE and its options, for all commands that take one. */
 import { resolve } from "node:path";
 import type { EnvelopeStore } from "../../../backup/objects/envelope.ts";
-import type { ArchiveAccess } from "../../../backup/objects/open-store.ts";
+import type { ArchiveAccessSettings } from "../../../backup/objects/open-store.ts";
 import type { ValueReader } from "../../../base/config/value-reader.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { argument, flag, option, type ValuesOf } from "../command.ts";
+import { argument, booleanFlag, option, type ValuesOf } from "../command.ts";
 import { UsageError } from "../result.ts";
-import { directoryPathReader, filePathReader, anyTextReader } from "../values.ts";
-import type { ArchiveKey } from "../../../backup/objects/encryption.ts";
+import { directoryPathReader, filePathReader, verbatimTextReader } from "../values.ts";
+import type { ArchiveEncryptionKey } from "../../../backup/objects/encryption.ts";
 
 /**
  * Parses a directory path or an s3:// URL. Anything else that looks like a URL is refused, so that a typo is not
@@ -35,7 +35,7 @@ export const ARCHIVE_OPTIONS = {
   "archive-key": option("FILE", filePathReader, "The key that encrypts the archive, as age-keygen writes it"),
   "s3-endpoint": option(
     "URL",
-    anyTextReader,
+    verbatimTextReader,
     "The S3 server, if it is not that of AWS. Also AWS_ENDPOINT_URL",
   ),
   "s3-region": option("REGION", s3RegionReader, "The region of the bucket. Also AWS_REGION"),
@@ -44,12 +44,14 @@ export const ARCHIVE_OPTIONS = {
     filePathReader,
     "The CA that signs the certificate of the S3 server. Also AWS_CA_BUNDLE",
   ),
-  "s3-instance-metadata": flag("Ask the metadata service of EC2 for credentials if there are no others"),
+  "s3-instance-metadata": booleanFlag(
+    "Ask the metadata service of EC2 for credentials if there are no others",
+  ),
 };
 
 export type ArchiveFlagValues = ValuesOf<typeof ARCHIVE_OPTIONS>;
 
-export function archiveAccessFromFlags(values: ArchiveFlagValues): ArchiveAccess {
+export function archiveAccessFromFlags(values: ArchiveFlagValues): ArchiveAccessSettings {
   return {
     keyFile: values["archive-key"],
     s3: {
@@ -91,7 +93,7 @@ export async function openArchiveObjectStore(
   location: string,
   values: ArchiveFlagValues,
   purpose: "read" | "write",
-  readKey: ArchiveKey | null = null,
+  readKey: ArchiveEncryptionKey | null = null,
 ): Promise<EnvelopeStore> {
   const s3Flag = givenS3Flag(values);
   if (s3Flag !== null && !location.startsWith("s3://"))

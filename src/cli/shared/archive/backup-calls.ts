@@ -1,6 +1,6 @@
 /** Lets CLI commands call the Backup service (raft.proto) of a frontend or a member. */
 import type { Dialer } from "../../../net/dialer.ts";
-import { type RequestOf, type ResponseOf, nativeRpc } from "../../../net/rpc-client.ts";
+import { type RequestOf, type ResponseOf, nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 
 export interface BackupConnectionSettings {
@@ -16,5 +16,5 @@ export async function callBackupService<M extends "ForgetArchive" | "ReadLineage
   request: RequestOf<"Backup", M>,
 ): Promise<ResponseOf<"Backup", M>> {
   using connection = new FrontendConnection(address, timeout, dialer);
-  return await connection.call(nativeRpc("Backup", method), request);
+  return await connection.call(nativeRpcDescriptor("Backup", method), request);
 }

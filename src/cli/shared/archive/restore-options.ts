@@ -1,7 +1,7 @@
 /** The options that select which cluster, and which revision or time, is restored from an archive. */
 import { statSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import type { ArchivePoint } from "../../../backup/archive/choice.ts";
+import type { RestoreTargetPoint } from "../../../backup/archive/choice.ts";
 import { waitUntilArchiveCoversTime } from "../../../backup/archive/quiet-time.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 import type { ArchiveReadContext } from "../../../backup/archive/replay.ts";
@@ -42,7 +42,7 @@ export type RestoreFlagValues = ValuesOf<typeof RESTORE_OPTIONS>;
 export async function openArchiveAt(
   location: string,
   values: ValuesOf<typeof ARCHIVE_OPTIONS>,
-  point: ArchivePoint | null,
+  point: RestoreTargetPoint | null,
   signal?: AbortSignal,
 ): Promise<ObjectStore> {
   const store = await openArchiveObjectStore(location, values, "read");
@@ -82,7 +82,7 @@ export function lazyArchiveSource(location: string, values: RestoreFlagValues): 
  * Returns the archive at `path`; null if `path` is null or names a snapshot file. Throws UsageError if --at or
  * --from-cluster is given without an archive. `needed` names the missing argument in that message.
  */
-export function detectArchiveSource(
+export function detectArchiveToRestore(
   path: string | null,
   values: RestoreFlagValues,
   needed: string,

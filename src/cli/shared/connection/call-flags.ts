@@ -4,7 +4,7 @@
  */
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
-import type { GivenOptions } from "../command.ts";
+import type { RawCommandLineOptions } from "../command.ts";
 import { dialAddressesReader } from "../values.ts";
 
 const CREDENTIAL_PATH_OPTIONS: readonly string[] = [
@@ -17,7 +17,7 @@ const CREDENTIAL_PATH_OPTIONS: readonly string[] = [
 ];
 
 interface ConnectionSettings {
-  readonly given: GivenOptions;
+  readonly given: RawCommandLineOptions;
   readonly addresses: readonly string[];
   readonly tlsFiles: TlsFiles | null;
   readonly login: { readonly name: string } | null;
@@ -43,7 +43,7 @@ export function connectionFlagsForAdvice(
     name in given ||
     "address" in given ||
     !process.env[`ETCDCTL_${name.toUpperCase()}`] ||
-    !matchesEtcdctlEndpoints(address);
+    !isAllowedByEtcdctlEndpoints(address);
   return {
     raftkv: [
       ...optionsToArguments(Object.entries({ ...where, ...files, user })),
@@ -53,7 +53,7 @@ export function connectionFlagsForAdvice(
   };
 }
 
-function matchesEtcdctlEndpoints(address: string): boolean {
+function isAllowedByEtcdctlEndpoints(address: string): boolean {
   const endpoints = process.env["ETCDCTL_ENDPOINTS"];
   return !endpoints || dialAddressesReader.read(endpoints)?.includes(address) === true;
 }

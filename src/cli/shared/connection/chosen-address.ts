@@ -2,7 +2,7 @@
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { nativeRpc } from "../../../net/rpc-client.ts";
+import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
 
 /** The delay between dialing one address and dialing the next. */
 const DIAL_STAGGER_MS = 200;
@@ -11,7 +11,7 @@ const DIAL_STAGGER_MS = 200;
  * The call that distinguishes a member from a frontend: a member answers it, and a frontend refuses it. Both respond
  * without contacting any other process.
  */
-const MEMBER_PROBE_RPC = nativeRpc("KeyValueStore", "Status");
+const MEMBER_PROBE_RPC = nativeRpcDescriptor("KeyValueStore", "Status");
 
 /** Resolves to the first of the addresses that responds. Rejects with RaftKvError. */
 export async function chooseAddress(

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { loadFrontendPort } from "../../../base/config/config.ts";
 import { clientTlsFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
-import { requireTlsForHttpsUrls, type CommonFlagValues, type GivenOptions } from "../command.ts";
+import { requireTlsForHttpsUrls, type CommonFlagValues, type RawCommandLineOptions } from "../command.ts";
 import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
 import { dialAddressesReader } from "../values.ts";
@@ -14,7 +14,7 @@ export interface ConnectionTarget {
   /** The TLS files; null for plaintext. */
   readonly tlsFiles: TlsFiles | null;
   /** The user to log in as, or null. */
-  readonly user: LoginOptions | null;
+  readonly loginOptions: LoginOptions | null;
 }
 
 /** The system CA bundles of Debian, Red Hat, and Alpine or macOS. */
@@ -38,12 +38,12 @@ export async function resolveConnectionTarget(
   requireTlsForHttpsUrls(values, tlsFiles !== null);
   const user = resolveLoginOptions(given, variables);
   const addresses = dialAddressesReader.read(given["address"] ?? endpoints);
-  return { addresses: addresses ?? [`127.0.0.1:${await loadFrontendPort()}`], tlsFiles, user };
+  return { addresses: addresses ?? [`127.0.0.1:${await loadFrontendPort()}`], tlsFiles, loginOptions: user };
 }
 
 /** Returns the TLS files that the options and variables select; null for plaintext. Throws UsageError. */
 export function resolveTlsFiles(
-  given: GivenOptions,
+  given: RawCommandLineOptions,
   variables: EtcdctlVariables,
   endpoints: string,
 ): TlsFiles | null {
@@ -66,7 +66,10 @@ export function resolveTlsFiles(
   return { ca, cert, key };
 }
 
-function resolveLoginOptions(given: GivenOptions, { user, password }: EtcdctlVariables): LoginOptions | null {
+function resolveLoginOptions(
+  given: RawCommandLineOptions,
+  { user, password }: EtcdctlVariables,
+): LoginOptions | null {
   const { user: typed, "password-file": passwordFile = null } = given;
   if (typed !== undefined) {
     const isItsPassword = user === undefined ? !typed.includes(":") : user === typed;

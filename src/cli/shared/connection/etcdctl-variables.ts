@@ -7,7 +7,7 @@ import { existsSync } from "node:fs";
 import { connect } from "node:net";
 import { SETTINGS } from "../../../base/config/settings.ts";
 import { localhostToIpv4, splitAddress } from "../../../net/grpc/client/client-socket.ts";
-import type { GivenOptions } from "../command.ts";
+import type { RawCommandLineOptions } from "../command.ts";
 import { DEFAULT_ADDRESS } from "../options.ts";
 import { UsageError } from "../result.ts";
 import { printNotice } from "../terminal.ts";
@@ -37,23 +37,23 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
  * Prints a notice on stderr if the variables determine which address is called. Also prints one if they are ignored,
  * unless that is because --address was given.
  */
-export async function resolveEtcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
+export async function resolveEtcdctlVariables(given: RawCommandLineOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
     (name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const,
   );
   const variables: EtcdctlVariables = Object.fromEntries(entries.filter(([, text]) => text));
   if (Object.keys(variables).length === 0 || "address" in given) return {};
   const usesDiscovery = variables.endpoints === undefined && Boolean(process.env["ETCDCTL_DISCOVERY_SRV"]);
-  if (usesDiscovery) return ignoreVariablesWithNotice("ETCDCTL_DISCOVERY_SRV is not supported");
+  if (usesDiscovery) return ignoreEtcdctlEnvWithNotice("ETCDCTL_DISCOVERY_SRV is not supported");
   if (given["endpoints"] !== undefined) {
     const meant = parseEndpointAddresses(variables.endpoints ?? given["endpoints"]);
     const other = parseEndpointAddresses(given["endpoints"]).find((address) => !meant.includes(address));
     return other === undefined
       ? variables
-      : ignoreVariablesWithNotice(`${other} is not in ETCDCTL_ENDPOINTS`);
+      : ignoreEtcdctlEnvWithNotice(`${other} is not in ETCDCTL_ENDPOINTS`);
   }
   const sign = await reasonToUseLocalFrontend(given);
-  if (sign !== null) return ignoreVariablesWithNotice(`${sign}. To use them, give --endpoints`);
+  if (sign !== null) return ignoreEtcdctlEnvWithNotice(`${sign}. To use them, give --endpoints`);
   const { endpoints = DEFAULT_ENDPOINT } = variables;
   const addresses = dialAddressesReader.read(endpoints);
   if (addresses === null) {
@@ -65,7 +65,7 @@ export async function resolveEtcdctlVariables(given: GivenOptions): Promise<Etcd
   return { ...variables, endpoints };
 }
 
-async function ignoreVariablesWithNotice(why: string): Promise<EtcdctlVariables> {
+async function ignoreEtcdctlEnvWithNotice(why: string): Promise<EtcdctlVariables> {
   await printNotice(`ignoring the ETCDCTL_ variables, because ${why}`);
   return {};
 }
@@ -75,20 +75,22 @@ function parseEndpointAddresses(endpoints: string): readonly string[] {
 }
 
 /** Resolves to a reason to assume that the command is meant for the local frontend, or to null if there is none. */
-async function reasonToUseLocalFrontend(given: GivenOptions): Promise<string | null> {
+async function reasonToUseLocalFrontend(given: RawCommandLineOptions): Promise<string | null> {
   const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
   if (process.env["RAFTKV_PASSWORD"]) return "RAFTKV_PASSWORD is set";
   const file = PATHS_IMPLYING_LOCAL_FRONTEND.find((path) => existsSync(path));
   if (file !== undefined) return `this directory has ${file}`;
-  return (await mayBeFrontend(DEFAULT_ADDRESS)) ? `a frontend seems to run at ${DEFAULT_ADDRESS}` : null;
+  return (await probeForPossibleFrontend(DEFAULT_ADDRESS))
+    ? `a frontend seems to run at ${DEFAULT_ADDRESS}`
+    : null;
 }
 
 /**
  * Resolves to whether a frontend may be listening at `address`. The result is false only if the connection is refused
  * or the reply is not HTTP/2. The reply is checked because `kubectl proxy` has the same default port as a frontend.
  */
-function mayBeFrontend(address: string): Promise<boolean> {
+function probeForPossibleFrontend(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));
   return new Promise<boolean>((resolve) => {
     setTimeout(() => resolve(true), FRONTEND_PROBE_TIMEOUT_MS).unref();

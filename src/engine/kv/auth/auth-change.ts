@@ -46,10 +46,10 @@ const CHANGE_KINDS = [
 const KIND_FIELD = 1;
 const USER_FIELD = 2;
 const ROLE_FIELD = 3;
-const KEY_OR_HASH_FIELD = 4;
+const TOKEN_KEY_OR_PASSWORD_HASH_FIELD = 4;
 const RANGE_START_FIELD = 5;
 const RANGE_END_FIELD = 6;
-const IS_UNBOUNDED_FIELD = 7;
+const RANGE_HAS_NO_END_FIELD = 7;
 const ACCESS_FIELD = 8;
 
 export function encodeAuthChange(change: AuthChange): Buffer {
@@ -58,10 +58,10 @@ export function encodeAuthChange(change: AuthChange): Buffer {
     [KIND_FIELD, CHANGE_KINDS.indexOf(change.kind)],
     [USER_FIELD, "user" in change ? change.user : ""],
     [ROLE_FIELD, "role" in change ? change.role : ""],
-    [KEY_OR_HASH_FIELD, tokenKeyOrPasswordHash(change)],
+    [TOKEN_KEY_OR_PASSWORD_HASH_FIELD, tokenKeyOrPasswordHash(change)],
     [RANGE_START_FIELD, range?.start ?? ""],
     [RANGE_END_FIELD, range?.end ?? ""],
-    [IS_UNBOUNDED_FIELD, Number(range?.end === null)],
+    [RANGE_HAS_NO_END_FIELD, Number(range?.end === null)],
     [ACCESS_FIELD, "access" in change ? ACCESS_TYPES.indexOf(change.access) : 0],
   ]);
 }
@@ -79,10 +79,10 @@ export function decodeAuthChange(cursor: MessageCursor): AuthChange {
     if (tag === integerTag(KIND_FIELD)) kindAt = cursor.readInteger();
     else if (tag === bytesTag(USER_FIELD)) user = cursor.readByteString();
     else if (tag === bytesTag(ROLE_FIELD)) role = cursor.readByteString();
-    else if (tag === bytesTag(KEY_OR_HASH_FIELD)) secret = cursor.readByteString();
+    else if (tag === bytesTag(TOKEN_KEY_OR_PASSWORD_HASH_FIELD)) secret = cursor.readByteString();
     else if (tag === bytesTag(RANGE_START_FIELD)) start = cursor.readByteString();
     else if (tag === bytesTag(RANGE_END_FIELD)) end = cursor.readByteString();
-    else if (tag === integerTag(IS_UNBOUNDED_FIELD)) hasNoEnd = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_HAS_NO_END_FIELD)) hasNoEnd = cursor.readInteger() !== 0;
     else if (tag === integerTag(ACCESS_FIELD)) accessAt = cursor.readInteger();
     else cursor.skip(tag & 7);
   }

@@ -16,12 +16,12 @@ import { isNonNegativeInteger } from "../state/sections.ts";
 
 export const AUTH_SECTIONS = ["auth", "roles", "permissions", "users", "userRoles"] as const;
 
-export type AuthSection = (typeof AUTH_SECTIONS)[number];
+export type AuthSectionName = (typeof AUTH_SECTIONS)[number];
 
 type SectionItem = readonly (string | number | null)[];
 
 /** Each snapshot section is a flat array. This is the number of consecutive values that make up one item, such as one user. */
-const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
+const TUPLE_LENGTH_BY_SECTION: Readonly<Record<AuthSectionName, number>> = {
   auth: 2,
   roles: 1,
   permissions: 4,
@@ -32,9 +32,9 @@ const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
 /** Returns the users and roles as the items of each snapshot section. */
 export function authSectionItems(
   state: AuthState,
-): readonly (readonly [AuthSection, readonly SectionItem[]])[] {
+): readonly (readonly [AuthSectionName, readonly SectionItem[]])[] {
   const { revision, tokenKey, users, roles } = state;
-  if (state.isInitial) return [];
+  if (state.hasNeverChanged) return [];
   return [
     ["auth", [[revision, tokenKey ?? ""]]],
     ["roles", Array.from(roles.keys(), (name) => [name])],
@@ -62,8 +62,8 @@ export class AuthLoader {
   readonly #roles = new Map<ByteString, Permission[]>();
 
   /** Loads the next snapshot section. Returns false if its content is invalid. */
-  add(section: AuthSection, values: readonly unknown[]): boolean {
-    const width = VALUES_PER_ITEM[section];
+  add(section: AuthSectionName, values: readonly unknown[]): boolean {
+    const width = TUPLE_LENGTH_BY_SECTION[section];
     if (values.length % width !== 0) return false;
     for (let at = 0; at < values.length; at += width) {
       if (!this.#addItem(section, values.slice(at, at + width))) return false;
@@ -78,7 +78,7 @@ export class AuthLoader {
     return state.isEnabled && !state.isRoot(ROOT_NAME) ? null : state;
   }
 
-  #addItem(section: AuthSection, [first, second, third, fourth]: readonly unknown[]): boolean {
+  #addItem(section: AuthSectionName, [first, second, third, fourth]: readonly unknown[]): boolean {
     if (section === "auth") {
       if (this.#revision !== new AuthState().revision || typeof second !== "string") return false;
       if (!isNonNegativeInteger(first) || first <= this.#revision) return false;

@@ -47,9 +47,9 @@ interface EffectivePermissions {
  * uses this value if no user has a password. No user can log in then, so no token is issued. Once a password is set,
  * its hash replaces the placeholder.
  */
-export const PLACEHOLDER_TOKEN_KEY = "none";
+export const DUMMY_TOKEN_SIGNING_KEY = "none";
 
-const INITIAL_CONTENT: AuthContent = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
+const INITIAL_AUTH_CONTENT: AuthContent = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
 
 /** Users, roles, and whether authentication is enabled. The state is immutable, so a snapshot needs no copy. */
 export class AuthState implements AuthContent {
@@ -60,7 +60,7 @@ export class AuthState implements AuthContent {
   /** A lazily filled cache of each user's merged permissions. */
   readonly #permissionsByUser = new Map<ByteString, EffectivePermissions>();
 
-  constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_CONTENT) {
+  constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_AUTH_CONTENT) {
     this.revision = revision;
     this.tokenKey = tokenKey;
     this.users = users;
@@ -68,8 +68,8 @@ export class AuthState implements AuthContent {
   }
 
   /** Whether users and roles have never been changed. */
-  get isInitial(): boolean {
-    return this.revision === INITIAL_CONTENT.revision;
+  get hasNeverChanged(): boolean {
+    return this.revision === INITIAL_AUTH_CONTENT.revision;
   }
 
   get isEnabled(): boolean {
@@ -93,9 +93,11 @@ export class AuthState implements AuthContent {
       case "enable":
         if (this.isEnabled) return this;
         if (!this.users.has(ROOT_NAME)) return "rootUserMissing";
-        return this.isRoot(ROOT_NAME) ? this.#withFields({ tokenKey: change.tokenKey }) : "rootRoleMissing";
+        return this.isRoot(ROOT_NAME)
+          ? this.#nextRevisionWith({ tokenKey: change.tokenKey })
+          : "rootRoleMissing";
       case "disable":
-        return this.isEnabled ? this.#withFields({ tokenKey: null }) : this;
+        return this.isEnabled ? this.#nextRevisionWith({ tokenKey: null }) : this;
       case "addRole":
         return this.roles.has(change.role) ? "roleExists" : this.#withRole(change.role, []);
       case "deleteRole":
@@ -139,7 +141,7 @@ export class AuthState implements AuthContent {
         return this.#withUser(name, { ...user, passwordHash, passwordRevision: this.revision + 1 });
       }
       case "deleteUser":
-        return this.#withFields({ users: withoutKey(this.users, name) });
+        return this.#nextRevisionWith({ users: withoutKey(this.users, name) });
       case "grantRole": {
         const { role } = change;
         if (role !== ROOT_NAME && !this.roles.has(role)) return "roleNotFound";
@@ -166,20 +168,22 @@ export class AuthState implements AuthContent {
         return [user, { ...rest, roles: roles.filter((role) => role !== name) }] as const;
       }),
     );
-    return this.#withFields({ users, roles: withoutKey(this.roles, name) });
+    return this.#nextRevisionWith({ users, roles: withoutKey(this.roles, name) });
   }
 
   #withUser(name: ByteString, user: User): AuthState {
     const tokenKey =
-      this.tokenKey === PLACEHOLDER_TOKEN_KEY ? (user.passwordHash ?? PLACEHOLDER_TOKEN_KEY) : this.tokenKey;
-    return this.#withFields({ tokenKey, users: new Map(this.users).set(name, user) });
+      this.tokenKey === DUMMY_TOKEN_SIGNING_KEY
+        ? (user.passwordHash ?? DUMMY_TOKEN_SIGNING_KEY)
+        : this.tokenKey;
+    return this.#nextRevisionWith({ tokenKey, users: new Map(this.users).set(name, user) });
   }
 
   #withRole(name: ByteString, permissions: readonly Permission[]): AuthState {
-    return this.#withFields({ roles: new Map(this.roles).set(name, permissions) });
+    return this.#nextRevisionWith({ roles: new Map(this.roles).set(name, permissions) });
   }
 
-  #withFields(changed: Partial<AuthContent>): AuthState {
+  #nextRevisionWith(changed: Partial<AuthContent>): AuthState {
     const { revision, tokenKey, users, roles } = this;
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }

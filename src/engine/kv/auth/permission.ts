@@ -24,8 +24,8 @@ export class PermittedKeys {
     for (const { range, access: granted } of permissions.toSorted(comparePermissionRanges)) {
       if (granted !== access && granted !== "readWrite") continue;
       const last = ranges.at(-1);
-      if (last === undefined || isEndBefore(last.end, range.start)) ranges.push({ ...range });
-      else if (isEndBefore(last.end, range.end)) last.end = range.end;
+      if (last === undefined || isRangeEndBefore(last.end, range.start)) ranges.push({ ...range });
+      else if (isRangeEndBefore(last.end, range.end)) last.end = range.end;
     }
     this.#ranges = ranges;
   }
@@ -35,17 +35,17 @@ export class PermittedKeys {
     const ranges = this.#ranges;
     const range =
       ranges[binarySearchFirst(0, ranges.length, (at) => (ranges[at] as KeyRange).start > start) - 1];
-    return range !== undefined && isInRange(start, range) && !isEndBefore(range.end, end);
+    return range !== undefined && isInRange(start, range) && !isRangeEndBefore(range.end, end);
   }
 }
 
 /** Returns whether a range's end sorts before a key or another end. A null end is unbounded, and sorts last. */
-function isEndBefore(end: ByteString | null, other: ByteString | null): boolean {
+function isRangeEndBefore(end: ByteString | null, other: ByteString | null): boolean {
   return end !== null && (other === null || end < other);
 }
 
 /** Orders permissions by the start of their ranges, then by the end. */
 export function comparePermissionRanges({ range: a }: Permission, { range: b }: Permission): number {
   if (a.start !== b.start) return a.start < b.start ? -1 : 1;
-  return Number(isEndBefore(b.end, a.end)) - Number(isEndBefore(a.end, b.end));
+  return Number(isRangeEndBefore(b.end, a.end)) - Number(isRangeEndBefore(a.end, b.end));
 }

@@ -1,6 +1,6 @@
 /** The rights that operations on keys and leases need. */
 import { unreachable } from "../../../base/assert.ts";
-import { singleKey, type KeyRange } from "../key-range.ts";
+import { singleKeyRange, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { KvOperation } from "../txn/transaction.ts";
 import type { StoreReader } from "../store/store-reader.ts";
@@ -18,7 +18,7 @@ export type StoreWithLeases = Pick<StoreReader, "leases">;
  * in the same transaction. They are skipped, because checking all keys of a large lease for every put would take
  * seconds.
  */
-export function* permissionsOfOperation(
+export function* permissionsNeededForOperation(
   operation: KvOperation,
   store: StoreWithLeases,
   checked?: Set<LeaseId>,
@@ -27,14 +27,14 @@ export function* permissionsOfOperation(
     case "range":
       return yield { access: "read", range: operation.range };
     case "put": {
-      const range = singleKey(operation.key);
+      const range = singleKeyRange(operation.key);
       yield { access: "write", range };
       if (operation.wantsFormer) yield { access: "read", range };
       const lease = operation.lease ?? NO_LEASE;
       if (checked?.has(lease)) return;
       checked?.add(lease);
       // Attaching a key to a lease needs write access to all keys of the lease, because revoking it deletes them all.
-      return yield* permissionsOfLease(lease, store);
+      return yield* permissionsNeededForLease(lease, store);
     }
     case "delete": {
       const { range, wantsFormer } = operation;
@@ -46,7 +46,7 @@ export function* permissionsOfOperation(
       for (const { range } of operation.compare) yield { access: "read", range };
       const leases = checked ?? new Set();
       for (const each of [...operation.success, ...operation.failure])
-        yield* permissionsOfOperation(each, store, leases);
+        yield* permissionsNeededForOperation(each, store, leases);
       return;
     }
     default:
@@ -55,9 +55,9 @@ export function* permissionsOfOperation(
 }
 
 /** Yields the permissions that are needed to revoke or renew a lease: write access to each of its keys. */
-export function* permissionsOfLease(
+export function* permissionsNeededForLease(
   lease: LeaseId,
   { leases }: StoreWithLeases,
 ): Generator<RequiredPermission, void, undefined> {
-  for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKey(key) };
+  for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKeyRange(key) };
 }

@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { FIRST_CLUSTER_VERSION } from "../cluster-version.ts";
 import type {
   AuthCommand,
-  MigratedWritesCommand,
+  LegacyLogWritesCommand,
   ClusterInfoCommand,
   Command,
   CommandRefusal,
@@ -15,7 +15,7 @@ import type {
 } from "./command.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
-import { singleKey } from "../key-range.ts";
+import { singleKeyRange } from "../key-range.ts";
 import { sortedKeys } from "../sorting.ts";
 import type { Steps } from "../steps.ts";
 import type { OperationResult } from "../txn/transaction.ts";
@@ -33,7 +33,7 @@ export function* applyStoreCommand(
   store: RevisionStore,
   command: Exclude<
     Command,
-    PutCommand | PutManyCommand | MigratedWritesCommand | AuthCommand | ClusterInfoCommand | StandbyCommand
+    PutCommand | PutManyCommand | LegacyLogWritesCommand | AuthCommand | ClusterInfoCommand | StandbyCommand
   >,
   index: number,
   clusterVersion: number,
@@ -63,8 +63,8 @@ export function* applyStoreCommand(
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
       const keys = yield* sortedKeys([...lease.keys], pace);
       for (const key of keys) {
-        store.writer.tryFastDelete(singleKey(key), () => {});
-        if (pace.spend(1 / 2)) yield;
+        store.writer.deleteIfSingleKeyOrEmpty(singleKeyRange(key), () => {});
+        if (pace.chargeAndCheckExhausted(1 / 2)) yield;
       }
       store.leases.remove(command.lease);
       return { kind: "done", result: EMPTY_RESPONSE };

@@ -4,16 +4,21 @@
  */
 import { assert } from "../../../base/assert.ts";
 import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
-import { ChainWriter } from "../../../base/protobuf/chain-writer.ts";
+import { ZeroCopyMessageWriter } from "../../../base/protobuf/chain-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
-import type { Command, PutCommand, RoutedCall, CommandIds, CommandStamp } from "./command.ts";
+import type { Command, PutCommand, RetryIds, DeduplicationIds, CommandStamp } from "./command.ts";
 import type { LeaseId } from "../key-version.ts";
-import { decodeOperation, writeOperation } from "../txn/transaction-codec.ts";
+import { decodeOperation, writeAsRequestOp } from "../txn/transaction-codec.ts";
 import { isTransaction, type KvOperation } from "../txn/transaction.ts";
-import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
-import { commandCodecOf, INFO_CHANGE_FIELD, COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
+import { parseRequestId, parseRetryIds } from "./write-ids.ts";
+import {
+  commandCodecOf,
+  CLUSTER_INFO_CHANGE_FIELD,
+  COMMAND_DECLARATIONS,
+  declarationOf,
+} from "./declarations.ts";
 
 /** Protobuf field numbers. */
 const KEY_FIELD = 2;
@@ -22,8 +27,8 @@ const CLIENT_ID_FIELD = 4;
 const REQUEST_ID_FIELD = 5;
 const KIND_FIELD = 16;
 const ROUTER_ID_FIELD = 17;
-const ROUTER_CALL_FIELD = 18;
-const ROUTER_PENDING_FIELD = 20;
+const CALL_NUMBER_FIELD = 18;
+const OLDEST_PENDING_CALL_FIELD = 20;
 const OPERATION_FIELD = 23;
 const MAX_RESULT_KEYS_FIELD = 32;
 const TIME_FIELD = 41;
@@ -33,8 +38,8 @@ const AUTHOR_FIELD = 42;
 const KEY_TAG = bytesTag(KEY_FIELD);
 const VALUE_TAG = bytesTag(VALUE_FIELD);
 const ROUTER_ID_TAG = integerTag(ROUTER_ID_FIELD);
-const ROUTER_CALL_TAG = integerTag(ROUTER_CALL_FIELD);
-const ROUTER_PENDING_TAG = integerTag(ROUTER_PENDING_FIELD);
+const CALL_NUMBER_TAG = integerTag(CALL_NUMBER_FIELD);
+const OLDEST_PENDING_CALL_TAG = integerTag(OLDEST_PENDING_CALL_FIELD);
 const AUTHOR_TAG = bytesTag(AUTHOR_FIELD);
 const KIND_TAG = integerTag(KIND_FIELD);
 const OPERATION_TAG = bytesTag(OPERATION_FIELD);
@@ -47,12 +52,12 @@ const REQUEST_ID_TAG = integerTag(REQUEST_ID_FIELD);
  * the command.
  */
 const TIME_TAG = 8 * TIME_FIELD + 1;
-const TIME_TAG_BYTES = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
+const ENCODED_TIME_TAG = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
 const TIME_FIELD_BYTES = 10;
 
 /** The values of the field `kind`. */
-const PUT_KIND = COMMAND_DECLARATIONS.put.number;
-const OPERATION_KIND = COMMAND_DECLARATIONS.operation.number;
+const PUT_KIND_NUMBER = COMMAND_DECLARATIONS.put.number;
+const OPERATION_KIND_NUMBER = COMMAND_DECLARATIONS.operation.number;
 const CODEC_BY_KIND_NUMBER = new Map(
   Object.values(COMMAND_DECLARATIONS).map(({ number, codec }) => [number, codec]),
 );
@@ -66,21 +71,21 @@ assert(
  * because the cache's total size is unbounded, and a decoded operation can be 30 times its encoded size.
  */
 const MAX_CACHED_COMMAND_BYTES = 16 * 1024;
-const MAX_CACHED_TXN_ITEMS = 4;
+const MAX_ITEMS_IN_CACHEABLE_TXN = 4;
 
-const writer = new ChainWriter();
+const writer = new ZeroCopyMessageWriter();
 
 /** Encodes a command. `routed` and `author` override the command's own fields. */
 export function encodeCommand(
   command: Command,
-  routed: RoutedCall | null = command.routed,
+  routed: RetryIds | null = command.routed,
   author: ByteString | undefined = command.author,
 ): Buffer {
   writer.clear();
   if (author !== undefined) writer.writeField(AUTHOR_FIELD, author);
   if (routed !== null) {
-    writer.writeField(ROUTER_PENDING_FIELD, routed.pending);
-    writer.writeField(ROUTER_CALL_FIELD, routed.routerCall);
+    writer.writeField(OLDEST_PENDING_CALL_FIELD, routed.pending);
+    writer.writeField(CALL_NUMBER_FIELD, routed.routerCall);
     writer.writeField(ROUTER_ID_FIELD, routed.routerId);
   }
   if (command.request !== null) {
@@ -89,52 +94,54 @@ export function encodeCommand(
   }
   if (command.kind === "put") {
     if (command.valueBytes === undefined) writer.writeField(VALUE_FIELD, command.value);
-    else writer.writeRangeField(VALUE_FIELD, command.valueBytes);
+    else writer.writeByteRangeField(VALUE_FIELD, command.valueBytes);
     writer.writeField(KEY_FIELD, command.key);
   } else if (command.kind === "operation") {
     writer.writeField(MAX_RESULT_KEYS_FIELD, command.maxResultKeys ?? 0);
     const before = writer.byteLength;
-    writeOperation(writer, command.operation);
+    writeAsRequestOp(writer, command.operation);
     writer.prependFieldHeader(OPERATION_FIELD, before);
-    writer.writeField(KIND_FIELD, OPERATION_KIND);
+    writer.writeField(KIND_FIELD, OPERATION_KIND_NUMBER);
   } else {
     writer.writeBytes(encodeMessage(commandCodecOf(command.kind).encode(command)));
     writer.writeField(KIND_FIELD, declarationOf(command).number);
   }
   if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
-  return writeTime(writer.toBuffer(TIME_FIELD_BYTES), command.timeMs ?? 0);
+  return writeTimestampField(writer.toBuffer(TIME_FIELD_BYTES), command.timeMs ?? 0);
 }
 
 /**
  * Returns the encoded command with its timestamp set to `timeMs`. If the current timestamp is 0, `bytes` is modified in
  * place. Otherwise it is copied, because the buffer may already be part of the log.
  */
-export function withTime(bytes: Buffer, timeMs: number): Buffer {
-  const hasField = beginsWithTime(bytes);
-  if (hasField && bytes.readDoubleLE(2) === 0) return writeTime(bytes, timeMs);
+export function withCommandTimestamp(bytes: Buffer, timeMs: number): Buffer {
+  const hasField = beginsWithTimestamp(bytes);
+  if (hasField && bytes.readDoubleLE(2) === 0) return writeTimestampField(bytes, timeMs);
   const rest = hasField ? bytes.subarray(TIME_FIELD_BYTES) : bytes;
   const copy = Buffer.allocUnsafe(TIME_FIELD_BYTES + rest.length);
   copy.set(rest, TIME_FIELD_BYTES);
-  return writeTime(copy, timeMs);
+  return writeTimestampField(copy, timeMs);
 }
 
 /** Returns the time of an encoded command; 0 if it has none. */
-export function timeOfCommand(bytes: Buffer): number {
-  return beginsWithTime(bytes) ? bytes.readDoubleLE(2) : 0;
+export function commandTimestampMs(bytes: Buffer): number {
+  return beginsWithTimestamp(bytes) ? bytes.readDoubleLE(2) : 0;
 }
 
-function beginsWithTime(bytes: Buffer): boolean {
-  return bytes.length >= TIME_FIELD_BYTES && bytes[0] === TIME_TAG_BYTES[0] && bytes[1] === TIME_TAG_BYTES[1];
+function beginsWithTimestamp(bytes: Buffer): boolean {
+  return (
+    bytes.length >= TIME_FIELD_BYTES && bytes[0] === ENCODED_TIME_TAG[0] && bytes[1] === ENCODED_TIME_TAG[1]
+  );
 }
 
-function writeTime(bytes: Buffer, timeMs: number): Buffer {
-  bytes[0] = TIME_TAG_BYTES[0];
-  bytes[1] = TIME_TAG_BYTES[1];
+function writeTimestampField(bytes: Buffer, timeMs: number): Buffer {
+  bytes[0] = ENCODED_TIME_TAG[0];
+  bytes[1] = ENCODED_TIME_TAG[1];
   bytes.writeDoubleLE(timeMs, 2);
   return bytes;
 }
 
-function readTime(cursor: MessageCursor): number {
+function readTimestampField(cursor: MessageCursor): number {
   cursor.advance(8);
   const timeMs = cursor.bytes.readDoubleLE(cursor.offset - 8);
   if (!Number.isSafeInteger(timeMs) || timeMs < 0)
@@ -214,7 +221,7 @@ export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
   if (
     command.kind === "operation" &&
     bytes.length <= MAX_CACHED_COMMAND_BYTES &&
-    isCacheable(command.operation)
+    isSmallEnoughToCacheDecoded(command.operation)
   )
     decodedCache.set(bytes, command);
   return command.kind;
@@ -237,14 +244,14 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
 
 /** Returns whether an already validated command contains a ClusterInfoChange. Looks only at the tags of its fields. */
 export function mayChangeClusterInfo(bytes: Buffer): boolean {
-  return new MessageCursor(bytes).seekToTag(bytesTag(INFO_CHANGE_FIELD));
+  return new MessageCursor(bytes).seekToTag(bytesTag(CLUSTER_INFO_CHANGE_FIELD));
 }
 
-function isCacheable(operation: KvOperation): boolean {
+function isSmallEnoughToCacheDecoded(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return true;
   const { compare, success, failure } = operation;
   const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);
-  return isFlat && compare.length + success.length + failure.length <= MAX_CACHED_TXN_ITEMS;
+  return isFlat && compare.length + success.length + failure.length <= MAX_ITEMS_IN_CACHEABLE_TXN;
 }
 
 /**
@@ -255,7 +262,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
   let key = "";
   let valueStart = 0;
   let valueLength = 0;
-  let kind = PUT_KIND;
+  let kind = PUT_KIND_NUMBER;
   let clientId = 0;
   let requestId = 0;
   let routerId = 0;
@@ -273,21 +280,21 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
       valueLength = cursor.readInteger();
       valueStart = cursor.offset;
       cursor.advance(valueLength);
-    } else if (tag === ROUTER_ID_TAG) routerId = cursor.readLongVarint();
-    else if (tag === ROUTER_CALL_TAG) routerCall = cursor.readInteger();
-    else if (tag === ROUTER_PENDING_TAG) routerPending = cursor.readInteger();
-    else if (tag === TIME_TAG && cursor.offset === 2) timeMs = readTime(cursor);
+    } else if (tag === ROUTER_ID_TAG) routerId = cursor.readVarint64();
+    else if (tag === CALL_NUMBER_TAG) routerCall = cursor.readInteger();
+    else if (tag === OLDEST_PENDING_CALL_TAG) routerPending = cursor.readInteger();
+    else if (tag === TIME_TAG && cursor.offset === 2) timeMs = readTimestampField(cursor);
     else if (tag === AUTHOR_TAG) author = readAuthor(cursor);
     else if (tag === KIND_TAG) kind = cursor.readInteger();
     else if (tag === OPERATION_TAG) operation = decodeOperation(cursor.readMessage(), Infinity);
     else if (tag === MAX_RESULT_KEYS_TAG) maxResultKeys = cursor.readInteger();
-    else if (tag === CLIENT_ID_TAG) clientId = cursor.readLongVarint();
-    else if (tag === REQUEST_ID_TAG) requestId = cursor.readLongVarint();
+    else if (tag === CLIENT_ID_TAG) clientId = cursor.readVarint64();
+    else if (tag === REQUEST_ID_TAG) requestId = cursor.readVarint64();
     else cursor.skip(tag & 7);
   }
   const request = parseRequestId({ clientId, requestId });
-  const routed = parseRoutedCall({ routerId, routerCall, routerPending });
-  if (kind === PUT_KIND) {
+  const routed = parseRetryIds({ routerId, routerCall, routerPending });
+  if (kind === PUT_KIND_NUMBER) {
     if (wanted === "view")
       return new ZeroCopyPut(
         key,
@@ -300,7 +307,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
     const value = wanted === "nothing" ? "" : bytes.toString("latin1", valueStart, valueStart + valueLength);
     return { kind: "put", key, value, request, routed, timeMs, author };
   }
-  if (kind !== OPERATION_KIND) return readWithCodec(bytes, kind, { request, routed, timeMs, author });
+  if (kind !== OPERATION_KIND_NUMBER) return readWithCodec(bytes, kind, { request, routed, timeMs, author });
   if (operation === null || operation.kind === "range")
     throw invalidArgumentError("an entry has no operation");
   if (maxResultKeys > 0)
@@ -308,7 +315,7 @@ function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Com
   return { kind: "operation", operation, request, routed, timeMs, author };
 }
 
-function readWithCodec(bytes: Buffer, kind: number, shared: CommandIds & CommandStamp): Command {
+function readWithCodec(bytes: Buffer, kind: number, shared: DeduplicationIds & CommandStamp): Command {
   const codec = CODEC_BY_KIND_NUMBER.get(kind);
   if (typeof codec !== "object")
     throw invalidArgumentError(`entry kind ${kind} is not known to this version`);

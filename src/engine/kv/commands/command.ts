@@ -15,8 +15,8 @@ export type Command = CommandStamp &
   (
     | PutCommand
     | PutManyCommand
-    | MigratedWritesCommand
-    | OperationCommand
+    | LegacyLogWritesCommand
+    | EtcdWriteCommand
     | GrantLeaseCommand
     | RevokeLeaseCommand
     | SaveLeaseTtlsCommand
@@ -37,18 +37,18 @@ export interface CommandStamp {
   readonly author?: ByteString | undefined;
 }
 
-/** Sets one key. Its log encoding is more compact than that of an OperationCommand. */
-export interface PutCommand extends Write, CommandIds {
+/** Sets one key. Its log encoding is more compact than that of an EtcdWriteCommand. */
+export interface PutCommand extends KeyValueToPut, DeduplicationIds {
   readonly kind: "put";
   /** A zero-copy view of `value`, if one is available. */
   readonly valueBytes?: ByteRange;
 }
 
 /** Sets several keys atomically. */
-export interface PutManyCommand extends CommandIds {
+export interface PutManyCommand extends DeduplicationIds {
   readonly kind: "putMany";
   /** One or more writes, applied in order, so the last write to a key wins. */
-  readonly writes: readonly Write[];
+  readonly writes: readonly KeyValueToPut[];
 }
 
 /**
@@ -56,20 +56,20 @@ export interface PutManyCommand extends CommandIds {
  * revision 1, and retries have already been removed from them. Only the migration creates these commands, so they
  * precede all other commands in the log.
  */
-export interface MigratedWritesCommand extends CommandIds {
+export interface LegacyLogWritesCommand extends DeduplicationIds {
   readonly kind: "baseWrites";
-  readonly writes: readonly Write[];
+  readonly writes: readonly KeyValueToPut[];
   /** The hash of the writes, stored with `request` to detect retries. Empty if `request` is null. */
   readonly fingerprint: string;
 }
 
-export interface Write {
+export interface KeyValueToPut {
   readonly key: ByteString;
   readonly value: ByteString;
 }
 
 /** A Put, DeleteRange or Txn of etcd's API. Its result is cached for retries. */
-export interface OperationCommand extends CommandIds {
+export interface EtcdWriteCommand extends DeduplicationIds {
   readonly kind: "operation";
   readonly operation: PutOperation | DeleteOperation | TxnOperation;
   /**
@@ -79,66 +79,66 @@ export interface OperationCommand extends CommandIds {
   readonly maxResultKeys?: number;
 }
 
-export interface GrantLeaseCommand extends CommandIds {
+export interface GrantLeaseCommand extends DeduplicationIds {
   readonly kind: "grantLease";
   readonly lease: LeaseId;
   readonly ttlSeconds: number;
 }
 
 /** Ends a lease and deletes its keys. */
-export interface RevokeLeaseCommand extends CommandIds {
+export interface RevokeLeaseCommand extends DeduplicationIds {
   readonly kind: "revokeLease";
   readonly lease: LeaseId;
 }
 
 /** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. Leaders propose it from cluster version 2 on. */
-export interface SaveLeaseTtlsCommand extends CommandIds {
+export interface SaveLeaseTtlsCommand extends DeduplicationIds {
   readonly kind: "leaseTimes";
   /** The TTLs to save. A TTL is skipped if its lease has since been revoked or granted again. */
   readonly savedTtls: readonly SavedTtl[];
 }
 
 /** Discards the history before a revision. */
-export interface CompactCommand extends CommandIds {
+export interface CompactCommand extends DeduplicationIds {
   readonly kind: "compact";
   readonly revision: Revision;
 }
 
 /** Changes users or roles, or enables or disables authentication. */
-export interface AuthCommand extends CommandIds {
+export interface AuthCommand extends DeduplicationIds {
   readonly kind: "auth";
   readonly change: AuthChange;
 }
 
 /** Changes cluster metadata, such as a member's attributes or an alarm. */
-export interface ClusterInfoCommand extends CommandIds {
+export interface ClusterInfoCommand extends DeduplicationIds {
   readonly kind: "clusterInfo";
   readonly change: ClusterInfoChange;
 }
 
-export interface StandbyCommand extends CommandIds {
+export interface StandbyCommand extends DeduplicationIds {
   readonly kind: "standby";
   readonly step: StandbyStep;
 }
 
 /** A command without its ids. */
-export type CommandContent = WithoutIds<Command>;
+export type CommandContent = WithoutDeduplicationIds<Command>;
 
-type WithoutIds<C> = C extends unknown ? Omit<C, keyof CommandIds> : never;
+type WithoutDeduplicationIds<C> = C extends unknown ? Omit<C, keyof DeduplicationIds> : never;
 
 /** Why a command was refused. A refused command changes nothing. */
 export type CommandRefusal =
   TransactionRefusal | AuthRefusal | StandbyStepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
-export interface CommandIds {
+export interface DeduplicationIds {
   /** The client's id for the write, or null if it gave none. */
   readonly request: RequestId | null;
   /**
    * The id that a frontend or a forwarding member assigns to the write, so that its retries are recognized as
    * duplicates. Null if the sender does not retry, as with commands that a server proposes itself.
    */
-  readonly routed: RoutedCall | null;
+  readonly routed: RetryIds | null;
 }
 
 /**
@@ -154,7 +154,7 @@ export interface RequestId {
  * The ids that a frontend assigns to a client's call. They stay the same when the frontend resends the call. A member
  * that forwards a write, and a client with its own session, count as frontends here (retries/sessions.ts).
  */
-export interface RoutedCall {
+export interface RetryIds {
   /** Identifies a frontend process. Never 0. */
   readonly routerId: number;
   /** Counts the calls of the frontend, from 1 on. */
@@ -167,7 +167,7 @@ export interface RoutedCall {
 }
 
 /** Returns the writes of a put or a batch, which are hashed to recognise a retry. Quota checks use `possiblePuts` instead. */
-export function writesOf(command: Command): readonly (Write & Pick<PutCommand, "valueBytes">)[] {
+export function nativePutsOf(command: Command): readonly (KeyValueToPut & Pick<PutCommand, "valueBytes">)[] {
   if (command.kind === "put") return [command];
   return command.kind === "putMany" ? command.writes : [];
 }

@@ -7,10 +7,10 @@ import { encodeMessage, type Field } from "../../../base/protobuf/message-writer
 import { invalidArgumentError } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
 import { parseClusterInfoChange, type ClusterInfoChange } from "../cluster-info.ts";
-import type { Command, PutCommand, Write, CommandContent, CommandIds } from "./command.ts";
+import type { Command, PutCommand, KeyValueToPut, CommandContent, DeduplicationIds } from "./command.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
-import { isFingerprint } from "../retries/retry-window.ts";
+import { isRequestFingerprint } from "../retries/retry-window.ts";
 import type { KvOperation, PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import {
@@ -21,12 +21,12 @@ import {
   MIN_VERSION_FOR_STANDBY,
 } from "../cluster-version.ts";
 import {
-  permissionsOfOperation,
-  permissionsOfLease,
+  permissionsNeededForOperation,
+  permissionsNeededForLease,
   type StoreWithLeases,
   type RequiredPermission,
 } from "../auth/required-permissions.ts";
-import { singleKey } from "../key-range.ts";
+import { singleKeyRange } from "../key-range.ts";
 import { addsData, decodeStandbyStep, encodeStandbyStep } from "../standby/standby-step.ts";
 
 /** Describes one kind of command. All fields are required, so that a new command cannot skip a check by omission. */
@@ -76,7 +76,7 @@ interface CommandDeclaration<C extends CommandContent> {
 interface Codec<C> {
   encode(command: C): readonly Field[];
   /** Decodes the command from a log entry. Throws RaftKvError "invalidArgument" if its fields are invalid. */
-  decode(entry: Buffer, ids: CommandIds): C;
+  decode(entry: Buffer, ids: DeduplicationIds): C;
 }
 
 /** A put that a command may perform. If `value` is null, the key keeps its value. */
@@ -88,9 +88,9 @@ const LEASE_FIELD = 24;
 const TTL_SECONDS_FIELD = 25;
 const REVISION_FIELD = 26;
 const AUTH_CHANGE_FIELD = 27;
-export const INFO_CHANGE_FIELD = 28;
+export const CLUSTER_INFO_CHANGE_FIELD = 28;
 const SAVED_TTL_FIELD = 33;
-const FINGERPRINT_FIELD = 40;
+const WRITES_FINGERPRINT_FIELD = 40;
 const STANDBY_STEP_FIELD = 43;
 
 const METRIC_LABEL_BY_OPERATION = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
@@ -115,7 +115,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     number: 0,
     codec: "inline",
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
-    requiredPermissions: (put) => [writePermissionFor(put)],
+    requiredPermissions: (put) => [permissionNeededForPut(put)],
     authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
     mayAddData: alwaysTrue,
@@ -134,7 +134,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       },
     },
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
-    requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
+    requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
     mayAddData: alwaysTrue,
@@ -146,7 +146,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     number: 4,
     codec: "inline",
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
-    requiredPermissions: ({ operation }, store) => permissionsOfOperation(operation, store),
+    requiredPermissions: ({ operation }, store) => permissionsNeededForOperation(operation, store),
     authDependsOnLeaseKeys: ({ operation }) =>
       putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
     changes: "store",
@@ -184,7 +184,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
       decode: (entry) => ({ kind: "revokeLease", lease: decodeLeaseId(entry) }),
     },
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
-    requiredPermissions: ({ lease }, store) => permissionsOfLease(lease, store),
+    requiredPermissions: ({ lease }, store) => permissionsNeededForLease(lease, store),
     authDependsOnLeaseKeys: ({ lease }) => lease !== NO_LEASE,
     changes: "store",
     mayAddData: alwaysFalse,
@@ -232,10 +232,10 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
   clusterInfo: {
     number: 9,
     codec: {
-      encode: ({ change }) => [[INFO_CHANGE_FIELD, JSON.stringify(change)]],
+      encode: ({ change }) => [[CLUSTER_INFO_CHANGE_FIELD, JSON.stringify(change)]],
       decode: (entry) => {
         const change = parseClusterInfoChange(
-          findLastField(entry, bytesTag(INFO_CHANGE_FIELD))?.readByteString() ?? "",
+          findLastField(entry, bytesTag(CLUSTER_INFO_CHANGE_FIELD))?.readByteString() ?? "",
         );
         if (change === null) throw invalidArgumentError("an entry has no change of a member or an alarm");
         return { kind: "clusterInfo", change };
@@ -253,7 +253,7 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
   leaseTimes: {
     number: 10,
     codec: {
-      encode: ({ savedTtls }) => savedTtls.map(savedTtlField),
+      encode: ({ savedTtls }) => savedTtls.map(encodeSavedLeaseTtl),
       decode: (entry) => ({
         kind: "leaseTimes",
         savedTtls: repeatedFieldCursors(entry, bytesTag(SAVED_TTL_FIELD)).map((each) =>
@@ -294,17 +294,17 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     codec: {
       encode: ({ writes, fingerprint }) => [
         [BATCH_FIELD, encodeWriteList(writes)],
-        [FINGERPRINT_FIELD, fingerprint],
+        [WRITES_FINGERPRINT_FIELD, fingerprint],
       ],
       decode: (entry, { request }) => {
-        const fingerprint = findLastField(entry, bytesTag(FINGERPRINT_FIELD))?.readByteString() ?? "";
-        if (request !== null && !isFingerprint(fingerprint))
+        const fingerprint = findLastField(entry, bytesTag(WRITES_FINGERPRINT_FIELD))?.readByteString() ?? "";
+        if (request !== null && !isRequestFingerprint(fingerprint))
           throw invalidArgumentError("an entry has no fingerprint");
         return { kind: "baseWrites", writes: decodeBatch(entry), fingerprint };
       },
     },
     minClusterVersion: () => FIRST_CLUSTER_VERSION,
-    requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
+    requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
     // These migrated writes were acknowledged to clients before the upgrade, so they must be applied even if space is
@@ -342,8 +342,8 @@ function putsOf(operation: KvOperation): readonly PutOperation[] {
   return operation.kind === "put" ? [operation] : [];
 }
 
-function writePermissionFor({ key }: Write): RequiredPermission {
-  return { access: "write", range: singleKey(key) };
+function permissionNeededForPut({ key }: KeyValueToPut): RequiredPermission {
+  return { access: "write", range: singleKeyRange(key) };
 }
 
 /** Returns one cursor for each occurrence of the protobuf field `tag` in `entry`, positioned at the field's value. */
@@ -359,7 +359,7 @@ function findLastField(entry: Buffer, tag: number): MessageCursor | undefined {
   return repeatedFieldCursors(entry, tag).at(-1);
 }
 
-function decodeBatch(entry: Buffer): readonly Write[] {
+function decodeBatch(entry: Buffer): readonly KeyValueToPut[] {
   const batch = findLastField(entry, bytesTag(BATCH_FIELD));
   return batch === undefined ? [] : decodeWriteList(batch.readBytes());
 }
@@ -368,7 +368,7 @@ function decodeLeaseId(entry: Buffer): LeaseId {
   return findLastField(entry, integerTag(LEASE_FIELD))?.readBigInt() ?? NO_LEASE;
 }
 
-function savedTtlField({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
+function encodeSavedLeaseTtl({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
   return [
     SAVED_TTL_FIELD,
     encodeMessage([

@@ -2,7 +2,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { withResultLimit } from "./admission.ts";
 import { validateEncodedCommand, encodeCommand } from "./command-codec.ts";
-import type { Command, RoutedCall } from "./command.ts";
+import type { Command, RetryIds } from "./command.ts";
 import { COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
 
 export interface Proposal {
@@ -23,7 +23,7 @@ export interface UnsupportedCommand {
 export function encodeProposal(
   command: Command,
   clusterVersion: number,
-  routed?: RoutedCall,
+  routed?: RetryIds,
   author?: ByteString,
 ): Proposal | UnsupportedCommand {
   const declaration = declarationOf(command);

@@ -5,7 +5,7 @@
  */
 import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
-import type { Write } from "./command.ts";
+import type { KeyValueToPut } from "./command.ts";
 
 /** The fields of a message Write, as views of its bytes. */
 export interface EncodedWrite {
@@ -18,9 +18,9 @@ const VALUE_FIELD = 2;
 /** The field `writes` of WriteList and of PutManyArgs. */
 const WRITES_FIELD = 1;
 
-const EMPTY: Buffer = Buffer.alloc(0);
+const EMPTY_BUFFER: Buffer = Buffer.alloc(0);
 
-export function encodeWrite({ key, value }: Write | EncodedWrite): Buffer {
+export function encodeWrite({ key, value }: KeyValueToPut | EncodedWrite): Buffer {
   return encodeMessage([
     [KEY_FIELD, key],
     [VALUE_FIELD, value],
@@ -29,7 +29,7 @@ export function encodeWrite({ key, value }: Write | EncodedWrite): Buffer {
 
 /** Splits an encoded Write into its key and value. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function splitKeyAndValue(bytes: Buffer): EncodedWrite {
-  let [key, value] = [EMPTY, EMPTY];
+  let [key, value] = [EMPTY_BUFFER, EMPTY_BUFFER];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(KEY_FIELD)) key = cursor.readBytes();
@@ -39,13 +39,13 @@ export function splitKeyAndValue(bytes: Buffer): EncodedWrite {
   return { key, value };
 }
 
-export function encodeWriteList(writes: readonly Write[]): Buffer {
+export function encodeWriteList(writes: readonly KeyValueToPut[]): Buffer {
   return encodeMessage(writes.map((write) => [WRITES_FIELD, encodeWrite(write)]));
 }
 
 /** Decodes a WriteList. Throws RaftKvError "invalidArgument" if it is malformed. */
-export function decodeWriteList(bytes: Buffer): readonly Write[] {
-  const writes: Write[] = [];
+export function decodeWriteList(bytes: Buffer): readonly KeyValueToPut[] {
+  const writes: KeyValueToPut[] = [];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(WRITES_FIELD)) writes.push(decodeWrite(cursor.readBytes()));
@@ -54,7 +54,7 @@ export function decodeWriteList(bytes: Buffer): readonly Write[] {
   return writes;
 }
 
-function decodeWrite(bytes: Buffer): Write {
+function decodeWrite(bytes: Buffer): KeyValueToPut {
   let [key, value] = ["", ""];
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {

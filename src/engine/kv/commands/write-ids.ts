@@ -1,9 +1,9 @@
 /** Validates the ids by which retries of a write are recognised. The functions throw RaftKvError "invalidArgument". */
 import { invalidArgumentError } from "../../../base/received.ts";
-import type { RequestId, RoutedCall } from "./command.ts";
+import type { RequestId, RetryIds } from "./command.ts";
 import { isClientSession } from "../log-rules.ts";
 
-interface RoutedCallFields {
+interface RetryIdFields {
   readonly routerId: number;
   readonly routerCall: number;
   readonly routerPending: number;
@@ -17,11 +17,11 @@ export function parseRequestId({ clientId, requestId }: RequestId): RequestId | 
 }
 
 /** Validates the ids that a frontend has given to a write. Returns null if the write did not come from a frontend. */
-export function parseRoutedCall({
+export function parseRetryIds({
   routerId,
   routerCall,
   routerPending: pending,
-}: RoutedCallFields): RoutedCall | null {
+}: RetryIdFields): RetryIds | null {
   requireSafeInteger("routerId", routerId);
   requireSafeInteger("routerCall", routerCall);
   requireSafeInteger("routerPending", pending);
@@ -35,13 +35,13 @@ export function parseRoutedCall({
 }
 
 /**
- * Like `parseRoutedCall`, but also rejects a `routerId` in the range of client sessions. Otherwise a caller could use
+ * Like `parseRetryIds`, but also rejects a `routerId` in the range of client sessions. Otherwise a caller could use
  * another client's session without knowing that session's secret.
  */
-export function parseFrontendCall(fields: RoutedCallFields): RoutedCall | null {
+export function parseFrontendRetryIds(fields: RetryIdFields): RetryIds | null {
   if (isClientSession(fields.routerId))
     throw invalidArgumentError("a routerId from 2^51 to 2^52 is reserved");
-  return parseRoutedCall(fields);
+  return parseRetryIds(fields);
 }
 
 /** Throws unless `value` is a safe integer. 64-bit fields are decoded as doubles, which are exact only up to 2^53. */

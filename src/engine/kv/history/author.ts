@@ -19,7 +19,7 @@ const MAX_USER_NAME_BYTES = 256;
 const AUTHOR_PATTERN = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
 
 /** Formats the author for a client. `user` is empty if the client is not authenticated. */
-export function authorOfClient(address: string, user: ByteString): ByteString {
+export function formatWriteAuthor(address: string, user: ByteString): ByteString {
   if (user === "") return address;
   return `${address} ${user.length > MAX_USER_NAME_BYTES ? `${user.slice(0, MAX_USER_NAME_BYTES)}...` : user}`;
 }

@@ -8,7 +8,7 @@ import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../store/store-reader.ts";
 import { parseStamp } from "./author.ts";
 import type { HistoryChange, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
-import { THRESHOLDS } from "../store/tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 
 /** The keys and client addresses that the caller of a history query is permitted to see. */
 export interface HistoryVisibility {
@@ -30,26 +30,26 @@ const MAX_STEPS_PER_PAGE = 200;
 
 /**
  * The part of the store's history that a query has yet to read. `first` and `last` are inclusive revisions.
- * `startChange` (inclusive) and `endChange` (exclusive) are the corresponding positions in the store's list of changes.
+ * `firstChangeNumber` (inclusive) and `exclusiveEndChangeNumber` (exclusive) are the corresponding positions in the store's list of changes.
  */
 interface HistoryRange {
   readonly firstRevision: Revision;
   readonly lastRevision: Revision;
-  readonly startChange: ChangeNumber;
-  readonly endChange: ChangeNumber;
+  readonly firstChangeNumber: ChangeNumber;
+  readonly exclusiveEndChangeNumber: ChangeNumber;
 }
 
 /**
  * Returns one page of changes. Throws RaftKvError "failedPrecondition" for compacted or future revisions,
- * "invalidArgument" for a bad cursor, and DamagedValue.
+ * "invalidArgument" for a bad cursor, and DamagedValueError.
  */
-export function* changesPage(
+export function* readChangesPage(
   store: StoreReader,
   query: ChangesQuery,
   visibility: HistoryVisibility = FULL_VISIBILITY,
 ): Steps<ChangesPage> {
   const { revision, compactedRevision, history } = store;
-  const span = remainingRangeOf(store, query);
+  const span = unreadHistoryRange(store, query);
   const unpin = store.pin(compactedRevision);
   try {
     const pace = store.newWorkBudget();
@@ -57,13 +57,17 @@ export function* changesPage(
     const isVisible = (key: string): boolean =>
       isInRange(key, query.range) &&
       (visibility.readableRanges?.some((range) => isInRange(key, range)) ?? true);
-    const candidates = yield* findCandidateVersions(store, query, span, limit + 1, isVisible, pace);
+    const candidates = yield* findKeyVersionsForPage(store, query, span, limit + 1, isVisible, pace);
     const changes: HistoryChange[] = [];
     let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
     for (const id of candidates) {
       const isWanted = isVisible(store.keyOf(id));
-      const isFull = changes.length === limit || bytes >= THRESHOLDS.pageBytes;
-      if ((isWanted && isFull) || skipped === THRESHOLDS.pageSkippedChanges || steps === MAX_STEPS_PER_PAGE) {
+      const isFull = changes.length === limit || bytes >= ALGORITHM_THRESHOLDS.pageBytes;
+      if (
+        (isWanted && isFull) ||
+        skipped === ALGORITHM_THRESHOLDS.pageSkippedChanges ||
+        steps === MAX_STEPS_PER_PAGE
+      ) {
         const at = store.numericField(id, "modRevision");
         const position =
           at < compactedRevision || at === 1 ? 0 : history.changeNumberOf(id) - history.firstChangeSince(at);
@@ -79,7 +83,8 @@ export function* changesPage(
         bytes += CHANGE_OVERHEAD_BYTES + change.key.length + change.value.length;
         bytes += (change.previous?.value.length ?? 0) + (change.stamp?.user.length ?? 0);
       } else skipped += 1;
-      if (!pace.spend(isWanted ? 1 + (bytes - before) / BYTES_PER_WORK_UNIT : 1 / 4)) continue;
+      if (!pace.chargeAndCheckExhausted(isWanted ? 1 + (bytes - before) / BYTES_PER_WORK_UNIT : 1 / 4))
+        continue;
       steps += 1;
       yield;
     }
@@ -93,7 +98,7 @@ export function* changesPage(
  * Returns the range of the history that the query has yet to read. A cursor has three numbers, separated by dots: the
  * next revision, the position within that revision, and the query's last revision.
  */
-function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange {
+function unreadHistoryRange(store: StoreReader, query: ChangesQuery): HistoryRange {
   const { history, revision, compactedRevision } = store;
   const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;
   const [, at = 0, position = 0, end = 0] =
@@ -116,21 +121,21 @@ function remainingRangeOf(store: StoreReader, query: ChangesQuery): HistoryRange
   const span = {
     firstRevision: first,
     lastRevision: last,
-    startChange: from,
-    endChange: Math.max(from, history.firstChangeSince(last + 1)),
+    firstChangeNumber: from,
+    exclusiveEndChangeNumber: Math.max(from, history.firstChangeSince(last + 1)),
   };
   if (at === 0) return span;
   const next = history.firstChangeSince(at) + position;
   return newestFirst
-    ? { ...span, endChange: Math.min(span.endChange, next + 1) }
-    : { ...span, startChange: Math.max(from, next) };
+    ? { ...span, exclusiveEndChangeNumber: Math.min(span.exclusiveEndChangeNumber, next + 1) }
+    : { ...span, firstChangeNumber: Math.max(from, next) };
 }
 
 /**
  * Returns the ids of the key versions to consider for a page, in the page's order. The result contains at least the
  * first `count` versions that pass `isVisible`, and may contain others that do not.
  */
-function* findCandidateVersions(
+function* findKeyVersionsForPage(
   store: StoreReader,
   query: ChangesQuery,
   span: HistoryRange,
@@ -141,8 +146,8 @@ function* findCandidateVersions(
   const { range, newestFirst = false } = query;
   const { history, compactedRevision } = store;
   const key = onlyKeyOf(range);
-  const latest = store.latestVersionIds(range, THRESHOLDS.pageChainKeys);
-  if (latest === null || (key === null && span.endChange - span.startChange <= count))
+  const latest = store.latestVersionIds(range, ALGORITHM_THRESHOLDS.pageChainKeys);
+  if (latest === null || (key === null && span.exclusiveEndChangeNumber - span.firstChangeNumber <= count))
     return scanHistory(store, span, newestFirst);
   // Walk each key's versions from the newest to the oldest. Keep only the `count` changes that come first in the page's
   // order.
@@ -163,11 +168,11 @@ function* findCandidateVersions(
   // so without windows each page would visit all later versions.
   let width = newestFirst ? Infinity : 4 * count;
   for (
-    let from = span.startChange;
-    from < span.endChange && found.length < count;
+    let from = span.firstChangeNumber;
+    from < span.exclusiveEndChangeNumber && found.length < count;
     from += width, width *= 4
   ) {
-    const end = Math.min(span.endChange, from + width);
+    const end = Math.min(span.exclusiveEndChangeNumber, from + width);
     for (const start of starts) {
       let id = store.newestVersionIdAt(start, history.revisionOf(end - 1));
       for (let taken = 0; isKept(id); id = store.previousVersionId(id)) {
@@ -177,9 +182,9 @@ function* findCandidateVersions(
         if (change < end && found.push(change) === 2 * count) found = trimmed();
         // The walk has visited too many versions. For keys that change this often, a sequential scan of the history is
         // cheaper.
-        if (++visitedCount === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
+        if (++visitedCount === ALGORITHM_THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
           return scanHistory(store, span, newestFirst);
-        if (pace.spend(1 / 8)) yield;
+        if (pace.chargeAndCheckExhausted(1 / 8)) yield;
       }
       if (pace.shouldYield()) yield;
     }
@@ -191,11 +196,11 @@ function* findCandidateVersions(
 
 function* scanHistory(
   { history }: StoreReader,
-  { startChange, endChange }: HistoryRange,
+  { firstChangeNumber, exclusiveEndChangeNumber }: HistoryRange,
   isBackwards: boolean,
 ): Generator<VersionId> {
-  for (let n = 0; n < endChange - startChange; n++)
-    yield history.versionIdOf(isBackwards ? endChange - 1 - n : startChange + n);
+  for (let n = 0; n < exclusiveEndChangeNumber - firstChangeNumber; n++)
+    yield history.versionIdOf(isBackwards ? exclusiveEndChangeNumber - 1 - n : firstChangeNumber + n);
 }
 
 /** Builds a page's entry for the key version `id`. `compacted` is the compacted revision when the query began. */

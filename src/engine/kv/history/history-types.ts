@@ -80,7 +80,7 @@ export type RevisionTimeQuery = { readonly timeMs: number } | { readonly revisio
  *   future      The queried time or revision is in the future. `revision` is the current revision.
  *   ambiguous   A clock was wrong around that time. The answer lies between `revision` and `lastCandidate`.
  */
-export interface RevisionTime {
+export interface RevisionTimeLookupResult {
   readonly outcome: "found" | "compacted" | "unknown" | "future" | "ambiguous";
   readonly revision: Revision;
   /** The commit time of `revision`, or 0 if it is unknown. */

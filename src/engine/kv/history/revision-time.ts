@@ -3,26 +3,29 @@ import { retryAfterRepair } from "../damaged-values.ts";
 import type { Revision } from "../key-version.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
-import type { RevisionTime, RevisionTimeQuery } from "./history-types.ts";
-import { isImpossibleTime, TimeSearch } from "./time-search.ts";
+import type { RevisionTimeLookupResult, RevisionTimeQuery } from "./history-types.ts";
+import { isImpossibleTime, PointInTimeSearch } from "./time-search.ts";
 
 /**
  * Looks up the revision at a time, or the time of a revision. A time counts as future if it is after both `nowMs` and
- * the store's latest timestamp. Throws DamagedValue if stored timestamps are damaged and cannot be repaired now. If
+ * the store's latest timestamp. Throws DamagedValueError if stored timestamps are damaged and cannot be repaired now. If
  * they are known to be lost, their revisions count as having no timestamp instead.
  */
 export function* resolveRevisionTime(
   store: StoreReader,
   query: RevisionTimeQuery,
   nowMs: number,
-): Steps<RevisionTime> {
+): Steps<RevisionTimeLookupResult> {
   const { revision: present, compactedRevision: compacted, stamps } = store;
   const pace = store.newWorkBudget();
   function* timeOf(revision: Revision): Steps<number> {
     if (pace.shouldYield()) yield;
     return yield* retryAfterRepair(() => stamps.at(revision)?.timeMs ?? 0);
   }
-  function* answer(outcome: RevisionTime["outcome"], revision: Revision): Steps<RevisionTime> {
+  function* answer(
+    outcome: RevisionTimeLookupResult["outcome"],
+    revision: Revision,
+  ): Steps<RevisionTimeLookupResult> {
     return { outcome, revision, timeMs: yield* timeOf(revision) };
   }
   /** Returns the first revision at or after `from` that has a timestamp, or the current revision plus 1 if none has. */
@@ -50,11 +53,11 @@ export function* resolveRevisionTime(
     const ends = [yield* timeOf(firstKnown), yield* timeOf(present)] as const;
     const followsStep = stepped <= oldest && fromMs > ends[0] && !isImpossibleTime(fromMs, nowMs);
     if (stepped > oldest || followsStep || ends.some((timeMs) => isImpossibleTime(timeMs, nowMs))) {
-      const search = new TimeSearch(query.timeMs);
-      if (followsStep) search.add(oldest - 1, fromMs);
-      for (let at = firstKnown; at <= present; at++) search.add(at, yield* timeOf(at));
-      const { first, last, isCertain } = search.result(nowMs);
-      if (!isCertain && last >= oldest)
+      const search = new PointInTimeSearch(query.timeMs);
+      if (followsStep) search.addTimestamp(oldest - 1, fromMs);
+      for (let at = firstKnown; at <= present; at++) search.addTimestamp(at, yield* timeOf(at));
+      const { first, last, isUnambiguous } = search.result(nowMs);
+      if (!isUnambiguous && last >= oldest)
         return { ...(yield* answer("ambiguous", Math.max(first, oldest))), lastCandidate: last };
       low = high = Math.max(first + 1, oldest);
     }

@@ -26,7 +26,7 @@ const EARLIEST_PLAUSIBLE_TIME_MS = 978_307_200_000;
  * Limits how far from a backward clock jump to look for the matching forward jump, as a multiple of the backward jump's
  * size. Without a limit, a jump of seconds could make weeks of timestamps suspect.
  */
-const MAX_SEARCH_SPAN_TO_JUMP_RATIO = 100;
+const CLOCK_JUMP_SEARCH_WINDOW_FACTOR = 100;
 
 /**
  * A backward clock jump is normally explained by a gap between timestamps that is at least as long as the jump. A gap
@@ -39,35 +39,35 @@ const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
  * A clock may have gone ahead in several small forward jumps before it was set back. A gap between timestamps counts as
  * one of these forward jumps if it is at least this fraction of the backward jump.
  */
-const MIN_GAP_TO_JUMP_RATIO = 1 / 8;
+const MIN_FORWARD_CLOCK_JUMP_FRACTION = 1 / 8;
 
 /**
  * When timestamps jump backwards, the clock is assumed to have been wrong by at most this multiple of the jump. The
  * jump understates the clock's error, because real time also passed between the two writes.
  */
-const MAX_CLOCK_ERROR_TO_JUMP_RATIO = 2;
+const MAX_CLOCK_ERROR_FACTOR = 2;
 
 interface TimeSpan {
-  readonly firstMs: number;
-  lastMs: number;
+  readonly firstTimestampMs: number;
+  lastTimestampMs: number;
 }
 
-interface AscendingTimeRun extends TimeSpan {
+interface SpanOfAscendingTimestamps extends TimeSpan {
   /**
    * The last revision or log index in this run whose timestamp is at or before the queried time. If the whole run is
    * later, this is the position just before the run.
    */
-  positionAtQueryTime: number;
+  revisionOrIndexAtTargetTime: number;
 }
 
 /**
  * The revisions or log indexes, `first` to `last`, that may have been current at the queried time. If `isCertain`, the
  * answer is `first`.
  */
-export interface CandidatePositions {
+export interface PossibleRevisionsOrIndexes {
   readonly first: number;
   readonly last: number;
-  readonly isCertain: boolean;
+  readonly isUnambiguous: boolean;
 }
 
 /**
@@ -89,56 +89,69 @@ export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
   );
 }
 
-export class TimeSearch {
-  readonly #queryTimeMs: number;
-  readonly #runs: AscendingTimeRun[] = [];
-  #lastPosition = 0;
+export class PointInTimeSearch {
+  readonly #targetTimestampMs: number;
+  readonly #ascendingTimeSpans: SpanOfAscendingTimestamps[] = [];
+  #lastRevisionOrIndex = 0;
 
   constructor(soughtMs: number) {
-    this.#queryTimeMs = soughtMs;
+    this.#targetTimestampMs = soughtMs;
   }
 
   /** Adds the timestamp of a revision or log index, or 0 if it has none. Positions must ascend. */
-  add(position: number, timeMs: number): void {
-    this.#lastPosition = position;
+  addTimestamp(position: number, timeMs: number): void {
+    this.#lastRevisionOrIndex = position;
     if (timeMs === 0) return;
-    let run = this.#runs.at(-1);
-    if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + CLOCK_SKEW_TOLERANCE_MS)
-      this.#runs.push((run = { firstMs: timeMs, lastMs: timeMs, positionAtQueryTime: position - 1 }));
-    run.lastMs = timeMs;
-    if (timeMs <= this.#queryTimeMs) run.positionAtQueryTime = position;
+    let run = this.#ascendingTimeSpans.at(-1);
+    if (
+      run === undefined ||
+      timeMs < run.lastTimestampMs ||
+      timeMs > run.lastTimestampMs + CLOCK_SKEW_TOLERANCE_MS
+    )
+      this.#ascendingTimeSpans.push(
+        (run = {
+          firstTimestampMs: timeMs,
+          lastTimestampMs: timeMs,
+          revisionOrIndexAtTargetTime: position - 1,
+        }),
+      );
+    run.lastTimestampMs = timeMs;
+    if (timeMs <= this.#targetTimestampMs) run.revisionOrIndexAtTargetTime = position;
   }
 
   /**
    * Returns the revisions or log indexes that may have been current at the queried time. A position of 0 stands for the
    * time before the first added position.
    */
-  result(nowMs: number): CandidatePositions {
-    const runs = this.#runs;
-    const doubted = findRunsWithWrongClock(runs, this.#queryTimeMs, nowMs);
-    const before = runs.findLastIndex((run, at) => !doubted[at] && run.firstMs <= this.#queryTimeMs);
-    const found = runs.findIndex((run, at) => !doubted[at] && run.lastMs > this.#queryTimeMs);
+  result(nowMs: number): PossibleRevisionsOrIndexes {
+    const runs = this.#ascendingTimeSpans;
+    const doubted = findTimeSpansWithWrongClock(runs, this.#targetTimestampMs, nowMs);
+    const before = runs.findLastIndex(
+      (run, at) => !doubted[at] && run.firstTimestampMs <= this.#targetTimestampMs,
+    );
+    const found = runs.findIndex((run, at) => !doubted[at] && run.lastTimestampMs > this.#targetTimestampMs);
     const after = found < 0 ? runs.length : found;
     const [a, b] = [
-      runs[before]?.positionAtQueryTime ?? 0,
-      runs[after]?.positionAtQueryTime ?? this.#lastPosition,
+      runs[before]?.revisionOrIndexAtTargetTime ?? 0,
+      runs[after]?.revisionOrIndexAtTargetTime ?? this.#lastRevisionOrIndex,
     ];
     const isCertain = after === before || after === before + 1;
-    return { first: Math.min(a, b), last: Math.max(a, b), isCertain };
+    return { first: Math.min(a, b), last: Math.max(a, b), isUnambiguous: isCertain };
   }
 }
 
-function findRunsWithWrongClock(
+function findTimeSpansWithWrongClock(
   stamped: readonly TimeSpan[],
   soughtMs: number,
   nowMs: number,
 ): readonly boolean[] {
   // Treat the current time as one more timestamp, to detect a clock correction since the last write.
-  const endMs = skewAdjustedTimestampMs(stamped.at(-1)?.lastMs ?? 0, nowMs);
-  const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
-  const doubted = runs.map(({ firstMs }) => isImpossibleTime(firstMs, nowMs));
-  const fromMs = (at: number): number => runs[at - 1]?.lastMs ?? NaN;
-  const toMs = (at: number): number => runs[at]?.firstMs ?? NaN;
+  const endMs = skewAdjustedTimestampMs(stamped.at(-1)?.lastTimestampMs ?? 0, nowMs);
+  const runs =
+    nowMs === Infinity ? stamped : [...stamped, { firstTimestampMs: endMs, lastTimestampMs: endMs }];
+  const doubted = runs.map(({ firstTimestampMs }) => isImpossibleTime(firstTimestampMs, nowMs));
+  const fromMs = (at: number): number => runs[at - 1]?.lastTimestampMs ?? NaN;
+  const toMs = (at: number): number => runs[at]?.firstTimestampMs ?? NaN;
   for (let step = 1; step < runs.length; step++) {
     const backMs = fromMs(step) - toMs(step);
     if (backMs <= 0) continue;
@@ -152,18 +165,18 @@ function findRunsWithWrongClock(
       let [end, stagesMs] = [step, 0];
       for (
         let at = step + direction;
-        Math.abs(far(at) - near(step)) <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs;
+        Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs;
         at += direction
       ) {
         const pauseMs = toMs(at) - fromMs(at);
-        if (pauseMs >= MIN_GAP_TO_JUMP_RATIO * backMs) stagesMs += pauseMs;
+        if (pauseMs >= MIN_FORWARD_CLOCK_JUMP_FRACTION * backMs) stagesMs += pauseMs;
         if (pauseMs >= neededMs || (stagesMs >= neededMs && end === step && pauseMs > 0)) end = at;
         if (pauseMs >= neededMs) break;
       }
       doubted.fill(true, Math.min(end, step), Math.max(end, step));
       isExplained ||= end !== step;
       let [at, farthest] = [step + direction, step];
-      for (; Math.abs(far(at) - near(step)) <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs; at += direction) {
+      for (; Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
         // Stop at another backward jump that is at least half as large. The gaps beyond it explain that other jump, not
         // the one at `step`.
@@ -172,9 +185,9 @@ function findRunsWithWrongClock(
       }
       // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
       // Any of the earlier runs that were searched may be wrong.
-      if (direction < 0 && !isExplained && near(step) - soughtMs <= MAX_SEARCH_SPAN_TO_JUMP_RATIO * backMs)
+      if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs)
         farthest = at;
-      const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_TO_JUMP_RATIO * backMs;
+      const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;
       for (let run = Math.min(farthest, step); run < Math.max(farthest, step); run++)
         doubted[run] ||=
           toMs(run) <= Math.max(soughtMs, shiftedMs) && fromMs(run + 1) > Math.min(soughtMs, shiftedMs);

@@ -14,12 +14,18 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import { isLive, NO_LEASE, type KeyVersion, type LiveVersion, type Revision } from "../key-version.ts";
+import {
+  versionHasValue,
+  NO_LEASE,
+  type KeyVersion,
+  type KeyVersionWithValue,
+  type Revision,
+} from "../key-version.ts";
 
 /** The values of the `kind` field. */
-const KIND_KEY_MISSING = 0;
-const KIND_HAS_VALUE = 1;
-const KIND_SAME_VALUE = 2;
+const NO_PREVIOUS_VERSION = 0;
+const PREVIOUS_VALUE_STORED = 1;
+const PREVIOUS_VALUE_SAME_AS_NEW = 2;
 /** Added to the kind if the key had a lease. */
 const HAS_LEASE_FLAG = 4;
 
@@ -29,7 +35,7 @@ const MIN_DEDUPLICATED_VALUE_BYTES = 64;
  * Every 32nd version of a key stores its value even if unchanged. This limits how far a reader must search for an
  * omitted value.
  */
-const VERSIONS_PER_FULL_VALUE = 32;
+const STORE_VALUE_EVERY_N_VERSIONS = 32;
 
 export interface ChangeRecord {
   readonly revision: Revision;
@@ -46,10 +52,12 @@ const writer = new MessageWriter();
 export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buffer {
   const { key, modRevision: revision } = change;
   writer.clear();
-  if (isLive(former)) writer.writeInteger(writePreviousVersion(former, change));
+  if (versionHasValue(former)) writer.writeInteger(writePreviousVersion(former, change));
   else
     writer.writeInteger(
-      isLive(change) ? KIND_KEY_MISSING : writePreviousVersion(placeholderPreviousVersion(revision), change),
+      versionHasValue(change)
+        ? NO_PREVIOUS_VERSION
+        : writePreviousVersion(placeholderPreviousVersion(revision), change),
     );
   writeString(key);
   writer.writeInteger(revision);
@@ -57,7 +65,7 @@ export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buf
 }
 
 type PreviousVersion = Pick<
-  LiveVersion,
+  KeyVersionWithValue,
   "value" | "valueChecksum" | "createRevision" | "modRevision" | "version" | "lease"
 >;
 
@@ -82,13 +90,15 @@ function writePreviousVersion(former: PreviousVersion, change: KeyVersion): numb
   const revision = change.modRevision;
   const maybeSame =
     value.length >= MIN_DEDUPLICATED_VALUE_BYTES && former.valueChecksum === change.valueChecksum;
-  const isSame = maybeSame && version % VERSIONS_PER_FULL_VALUE !== 0 && value === change.value;
+  const isSame = maybeSame && version % STORE_VALUE_EVERY_N_VERSIONS !== 0 && value === change.value;
   if (!isSame) writeString(value);
   if (lease !== NO_LEASE) writer.writeBigInt(lease);
   writer.writeInteger(version);
   writer.writeInteger(modRevision - createRevision);
   writer.writeInteger(revision - modRevision);
-  return (isSame ? KIND_SAME_VALUE : KIND_HAS_VALUE) + (lease === NO_LEASE ? 0 : HAS_LEASE_FLAG);
+  return (
+    (isSame ? PREVIOUS_VALUE_SAME_AS_NEW : PREVIOUS_VALUE_STORED) + (lease === NO_LEASE ? 0 : HAS_LEASE_FLAG)
+  );
 }
 
 function writeString(bytes: ByteString): void {
@@ -99,11 +109,11 @@ function writeString(bytes: ByteString): void {
 /** Reads a change. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function decodeChange(cursor: MessageCursor): ChangeRecord {
   const [revision, key, kind] = [cursor.readInteger(), cursor.readByteString(), cursor.readInteger()];
-  if (kind === KIND_KEY_MISSING) return { revision, key, previousVersion: null };
+  if (kind === NO_PREVIOUS_VERSION) return { revision, key, previousVersion: null };
   const modRevision = revision - cursor.readInteger();
   const createRevision = modRevision - cursor.readInteger();
   const version = cursor.readInteger();
   const lease = kind >= HAS_LEASE_FLAG ? cursor.readBigInt() : NO_LEASE;
-  const value = kind % HAS_LEASE_FLAG === KIND_SAME_VALUE ? null : cursor.readByteString();
+  const value = kind % HAS_LEASE_FLAG === PREVIOUS_VALUE_SAME_AS_NEW ? null : cursor.readByteString();
   return { revision, key, previousVersion: { value, createRevision, modRevision, version, lease } };
 }

@@ -22,7 +22,7 @@ const TARGET_SECTION_BYTES = 48 * 1024;
 export function* format4Sections(store: FrozenStore): Generator<string, void, undefined> {
   yield* packSections(
     "keys",
-    store.versions(),
+    store.keyVersionsAtRevision(),
     ({ key, value, createRevision, modRevision, version, lease }) => {
       return [key, value, createRevision, modRevision, version, lease === NO_LEASE ? 0 : `${lease}`];
     },
@@ -110,7 +110,7 @@ export class Format4KeyLoader {
   }
 
   /** Fills an empty store with the loaded keys and history. Returns false if the history has gaps or contradicts the keys. */
-  finish(store: RevisionStore): boolean {
+  tryPopulateStore(store: RevisionStore): boolean {
     if (this.#lastChangeRevision !== this.#storeRevision) return false;
     const versions = this.#latestVersions;
     const historyStart = this.#changes[0]?.revision ?? this.#storeRevision + 1;
@@ -132,11 +132,11 @@ export class Format4KeyLoader {
     }
     for (const [key, version] of versions) {
       if (version.modRevision >= historyStart) return false;
-      store.writer.restoreVersion(key, version, version.value, false);
+      store.writer.addLoadedVersion(key, version, version.value, false);
       versions.delete(key);
     }
     for (let next = made.pop(); next !== undefined; next = made.pop())
-      store.writer.restoreVersion(next[0], next[1], next[1].value, true);
+      store.writer.addLoadedVersion(next[0], next[1], next[1].value, true);
     return true;
   }
 }

@@ -12,7 +12,7 @@ export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace:
   const release = store.pin(revision);
   try {
     for (const found of store.versionsAt(FULL_KEY_RANGE, revision)) {
-      if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_WORK_UNIT)) yield;
+      if (pace.chargeAndCheckExhausted(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_WORK_UNIT)) yield;
       if (found === null) continue;
       const { key, lease, version, createRevision, modRevision } = found;
       const value = yield* retryAfterRepair(() => found.value);

@@ -1,7 +1,7 @@
 /** Release 0.1's limit on the size of a transaction's result. It still applies to entries that carry no limit (rule D1). */
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { singleKey } from "../key-range.ts";
+import { singleKeyRange } from "../key-range.ts";
 import { LEGACY_MAX_RESULT_BYTES, RESULT_OVERHEAD_BYTES_PER_KEY } from "../log-rules.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { KvOperation, PutOperation, RangeOperation, TxnOperation } from "../txn/transaction.ts";
@@ -15,7 +15,7 @@ export function exceedsLegacyResultLimit(
   for (const operation of operations) {
     if (operation.kind === "range") sum += maxRangeResultBytes(store, puts, operation);
     else if (operation.wantsFormer) {
-      const range = operation.kind === "put" ? singleKey(operation.key) : operation.range;
+      const range = operation.kind === "put" ? singleKeyRange(operation.key) : operation.range;
       sum += maxRangeResultBytes(store, [], { range, revision: 0, limit: 0 });
     }
     if (sum > LEGACY_MAX_RESULT_BYTES) return true;
@@ -36,10 +36,10 @@ function maxRangeResultBytes(
     binarySearchFirst(0, puts.length, (at) => (puts[at]?.key ?? "") >= key);
   const sizes = puts
     .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
-    .map(({ key, value }) => resultBytesBeyondOverhead(key, value?.length ?? 0));
+    .map(({ key, value }) => variableResultBytesOfKey(key, value?.length ?? 0));
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
     // Deleted keys do not count. All members must compute the same size, and they free deleted keys at different times.
-    if (version !== null) sizes.push(resultBytesBeyondOverhead(version.key, version.valueLength));
+    if (version !== null) sizes.push(variableResultBytesOfKey(version.key, version.valueLength));
     if (sizes.length * RESULT_OVERHEAD_BYTES_PER_KEY > LEGACY_MAX_RESULT_BYTES) return Infinity;
   }
   // Assume the worst case: sorting and filters may select the largest keys.
@@ -48,6 +48,6 @@ function maxRangeResultBytes(
 }
 
 /** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `RESULT_OVERHEAD_BYTES_PER_KEY`. */
-function resultBytesBeyondOverhead(key: ByteString, valueLength: number): number {
+function variableResultBytesOfKey(key: ByteString, valueLength: number): number {
   return Math.max(0, key.length - RESULT_OVERHEAD_BYTES_PER_KEY) + valueLength;
 }

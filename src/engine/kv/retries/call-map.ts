@@ -10,7 +10,7 @@ export class CallMap<V> {
   }
 
   /** Returns the value stored for a sender's highest sequence number. */
-  getForHighestCall(routerId: number): V | undefined {
+  valueAtHighestCallNumber(routerId: number): V | undefined {
     return this.#byRouter.get(routerId)?.values().at(-1);
   }
 

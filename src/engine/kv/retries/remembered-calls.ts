@@ -45,7 +45,7 @@ export class RememberedCalls {
 
   /** Returns the highest sequence number remembered for the sender `routerId`, or 0 if there is none. */
   highestCallNumber(routerId: number): number {
-    return this.#nodesByCall.getForHighestCall(routerId)?.value.routerCall ?? 0;
+    return this.#nodesByCall.valueAtHighestCallNumber(routerId)?.value.routerCall ?? 0;
   }
 
   /** Adds a call, which must not be present yet. */
@@ -61,7 +61,7 @@ export class RememberedCalls {
   }
 
   /** Returns a point-in-time copy of the calls, oldest first. */
-  freeze(): Iterable<readonly [name: string, call: RememberedCall]> {
+  frozenCopy(): Iterable<readonly [name: string, call: RememberedCall]> {
     const calls = this.#list.values();
     return { [Symbol.iterator]: () => calls.values().map((call) => [formatCallId(call), call] as const) };
   }

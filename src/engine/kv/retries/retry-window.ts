@@ -23,7 +23,7 @@
  */
 import { hash } from "node:crypto";
 import { decodeUtf8OrNull } from "../../../base/byte-string.ts";
-import { writesOf, type Command, type RequestId } from "../commands/command.ts";
+import { nativePutsOf, type Command, type RequestId } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { RetrySessions, type FrozenSessions } from "./sessions.ts";
 
@@ -46,7 +46,7 @@ export class RetryWindow {
     this.sessions = new RetrySessions(capacity);
   }
 
-  get capacity(): number {
+  get maxRememberedRequests(): number {
     return this.#requests.capacity;
   }
 
@@ -54,49 +54,52 @@ export class RetryWindow {
    * Returns true if the last write with this request id had the same keys and values. Otherwise stores this write's
    * fingerprint for the id.
    */
-  checkDuplicateAndRecord(index: number, write: Command): boolean {
+  isDuplicateElseRecord(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
     const name = formatRequestId(request);
     const fingerprint = fingerprintOf(write);
     if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
-    if (this.#matchesTextFingerprint(name, write)) return true;
+    if (this.#matchesLegacyFingerprint(name, write)) return true;
     this.#requests.set(name, { fingerprint, logIndex: index });
     return false;
   }
 
-  /** Returns whether the write is a duplicate, like `checkDuplicateAndRecord`, but does not record it. */
+  /** Returns whether the write is a duplicate, like `isDuplicateElseRecord`, but does not record it. */
   isDuplicateRequest(write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
     const name = formatRequestId(request);
     return (
       this.#requests.get(name)?.fingerprint === fingerprintOf(write) ||
-      this.#matchesTextFingerprint(name, write)
+      this.#matchesLegacyFingerprint(name, write)
     );
   }
 
   /** Returns whether the write matches a legacy fingerprint, from the release that stored keys and values as text. */
-  #matchesTextFingerprint(name: string, write: Command): boolean {
+  #matchesLegacyFingerprint(name: string, write: Command): boolean {
     const known = this.#requests.get(name)?.fingerprint;
-    if (known?.startsWith(TEXT_FINGERPRINT_PREFIX) !== true) return false;
-    const pairs = writesOf(write).map(({ key, value }) => [decodeUtf8OrNull(key), decodeUtf8OrNull(value)]);
+    if (known?.startsWith(LEGACY_FINGERPRINT_PREFIX) !== true) return false;
+    const pairs = nativePutsOf(write).map(({ key, value }) => [
+      decodeUtf8OrNull(key),
+      decodeUtf8OrNull(value),
+    ]);
     return known === legacyTextFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
 
   /** Returns a point-in-time copy for a snapshot. */
-  freeze(): FrozenRetries {
-    return { requests: this.#requests.entries(), ...this.sessions.freeze() };
+  frozenCopy(): FrozenRetryWindow {
+    return { requests: this.#requests.entries(), ...this.sessions.frozenCopy() };
   }
 
   /** Restores a request from a snapshot. Returns false if its id is already known or the window is full. */
-  restoreRequest(name: string, last: RememberedRequest): boolean {
+  tryAddRequestFromSnapshot(name: string, last: RememberedRequest): boolean {
     return this.#requests.tryAdd(name, last);
   }
 }
 
 /** The content of a RetryWindow at one moment, oldest first. */
-export interface FrozenRetries extends FrozenSessions {
+export interface FrozenRetryWindow extends FrozenSessions {
   readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
 }
 
@@ -104,17 +107,17 @@ export interface FrozenRetries extends FrozenSessions {
  * Marks fingerprints from the release that hashed keys and values as text instead of bytes. They cannot be recomputed,
  * because the original writes are not stored.
  */
-export const TEXT_FINGERPRINT_PREFIX = "text:";
+export const LEGACY_FINGERPRINT_PREFIX = "text:";
 
-const FINGERPRINT_PATTERN = new RegExp(`^(${TEXT_FINGERPRINT_PREFIX})?[A-Za-z0-9_-]{43}$`);
+const FINGERPRINT_PATTERN = new RegExp(`^(${LEGACY_FINGERPRINT_PREFIX})?[A-Za-z0-9_-]{43}$`);
 
-export function isFingerprint(value: unknown): value is string {
+export function isRequestFingerprint(value: unknown): value is string {
   return typeof value === "string" && FINGERPRINT_PATTERN.test(value);
 }
 
 /** Returns a legacy fingerprint. `content` has the shape that `fingerprintInput` returns, with keys and values decoded as text. */
 export function legacyTextFingerprint(content: unknown): string {
-  return TEXT_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
+  return LEGACY_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
 }
 
 function formatRequestId({ clientId, requestId }: RequestId): string {
@@ -137,5 +140,5 @@ function fingerprintOf(write: Command): string {
 function fingerprintInput(write: Command): unknown {
   return write.kind === "put"
     ? [write.key, write.value]
-    : writesOf(write).map(({ key, value }) => [key, value]);
+    : nativePutsOf(write).map(({ key, value }) => [key, value]);
 }

@@ -23,7 +23,7 @@
  *
  * This state depends only on the log, so it is the same on every member.
  */
-import type { RoutedCall } from "../commands/command.ts";
+import type { RetryIds } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { MAX_RESULT_EVICTIONS_PER_WRITE, MAX_RETRY_SESSIONS, isClientSession } from "../log-rules.ts";
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
@@ -56,7 +56,7 @@ export class RetrySessions {
    * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true if
    * the cluster version is at least MIN_VERSION_FOR_CLIENT_SESSIONS.
    */
-  duplicateStatus({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): DuplicateStatus {
+  checkForDuplicate({ routerId, routerCall }: RetryIds, hasClientSessions: boolean = false): DuplicateStatus {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
     // The client has no session, but it may have had one that was evicted. If a later call of this client is
@@ -73,7 +73,7 @@ export class RetrySessions {
    * Returns whether the call may have been applied at `sinceRevision` or later, although there is no record of it any
    * more. A retry of such a call would not be recognised, and would take effect a second time.
    */
-  mayHaveEvictedCall({ routerId, routerCall }: RoutedCall, sinceRevision: number): boolean {
+  mayHaveEvictedCall({ routerId, routerCall }: RetryIds, sinceRevision: number): boolean {
     // The record of a call that may still be retried is evicted only when `#calls` is full, and the oldest records go
     // first.
     if (
@@ -90,7 +90,7 @@ export class RetrySessions {
    * Makes room for the sender's session if the session table is full. Evicts a client session from the least recently
    * used half of the table. If that half has no client session, `remember` later evicts the oldest session of any kind.
    */
-  evictClientSessionIfFull({ routerId }: RoutedCall): void {
+  evictClientSessionIfFull({ routerId }: RetryIds): void {
     if (this.#sessions.size < MAX_RETRY_SESSIONS || this.#sessions.has(routerId)) return;
     for (const [id] of this.#sessions.oldestFirst().take(MAX_RETRY_SESSIONS / 2))
       if (isClientSession(id)) return this.#sessions.delete(id);
@@ -99,7 +99,7 @@ export class RetrySessions {
   /** Records the new call at log index `index`, whether it was applied or refused. */
   remember(
     index: number,
-    { routerId, routerCall, pending }: RoutedCall,
+    { routerId, routerCall, pending }: RetryIds,
     answer: RememberedCall["answer"],
   ): void {
     this.#dropAnsweredCalls(
@@ -112,7 +112,7 @@ export class RetrySessions {
     this.#calls.add({ routerId, routerCall, logIndex: index, answer });
   }
 
-  cachedAnswerTo({ routerId, routerCall }: RoutedCall): RememberedCall["answer"] {
+  cachedAnswerTo({ routerId, routerCall }: RetryIds): RememberedCall["answer"] {
     return this.#calls.get(routerId, routerCall)?.answer ?? null;
   }
 
@@ -143,13 +143,13 @@ export class RetrySessions {
   }
 
   /** Returns a point-in-time copy for a snapshot. */
-  freeze(): FrozenSessions {
+  frozenCopy(): FrozenSessions {
     const sessions = this.#sessions.entries().map(([routerId, session]) => [`${routerId}`, session] as const);
-    return { calls: this.#calls.freeze(), sessions };
+    return { calls: this.#calls.frozenCopy(), sessions };
   }
 
   /** Restores a call from a snapshot. Returns false if the call is already known or the table is full. */
-  restoreCall(call: RememberedCall): boolean {
+  tryAddCallFromSnapshot(call: RememberedCall): boolean {
     const isKnown = this.#calls.get(call.routerId, call.routerCall) !== undefined;
     if (isKnown || this.#calls.size === this.#maxRememberedCalls) return false;
     this.#calls.add(call);
@@ -157,7 +157,7 @@ export class RetrySessions {
   }
 
   /** Restores a session from a snapshot. Returns false if the session is already known or the table is full. */
-  restoreSession(routerId: number, session: RetrySession): boolean {
+  tryAddSessionFromSnapshot(routerId: number, session: RetrySession): boolean {
     return this.#sessions.tryAdd(routerId, session);
   }
 }

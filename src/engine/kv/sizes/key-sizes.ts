@@ -14,7 +14,7 @@ const VERSIONS_PER_BATCH = 256;
  * Calls `found` with the sizes of each key that exists or has history. All sizes refer to the revision at which the
  * scan starts. `ranges` must be sorted and must not overlap.
  */
-export function* visitSizes(
+export function* visitKeySizes(
   store: StoreReader,
   ranges: readonly KeyRange[],
   found: SizeVisitor,
@@ -66,7 +66,7 @@ export function* visitSizes(
           store.visitLatestVersions({ start: from, end }, visit);
           isDone = work < batch;
         } else followChain();
-        if (pace.spend(work)) yield;
+        if (pace.chargeAndCheckExhausted(work)) yield;
       }
     }
   } finally {

@@ -6,9 +6,9 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { intersection, isEmptyRange, prefixKeyRange, type KeyRange } from "../key-range.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
-import { visitSizes } from "./key-sizes.ts";
-import type { PrefixChild, KeyspaceSize, PrefixSizes, SizesQuery } from "./size-types.ts";
-import { THRESHOLDS } from "../store/tuning.ts";
+import { visitKeySizes } from "./key-sizes.ts";
+import type { PrefixChild, KeyspaceSize, PrefixSizes, PrefixSizesQuery } from "./size-types.ts";
+import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 
 class SizeTotal implements KeyspaceSize {
   keys = 0;
@@ -41,19 +41,19 @@ class KeyGroup extends SizeTotal {
  */
 export function* prefixSizes(
   store: StoreReader,
-  query: SizesQuery,
+  query: PrefixSizesQuery,
   readable: readonly KeyRange[] | null,
 ): Steps<PrefixSizes> {
   const { prefix, separator, containing } = query;
   const { revision } = store;
   const range = intersection(prefixKeyRange(prefix), query.range);
   const total = new SizeTotal();
-  const ranking = new ChildRanking(query);
+  const ranking = new TopKeyGroups(query);
   let group: KeyGroup | null = null;
-  yield* visitSizes(store, readableSubranges(range, readable ?? [range]), (key, bytes, historyBytes) => {
+  yield* visitKeySizes(store, readableSubranges(range, readable ?? [range]), (key, bytes, historyBytes) => {
     if (containing !== "" && !key.includes(containing)) return;
     if (group === null || !group.isPrefix || !key.startsWith(group.name)) {
-      if (group !== null) ranking.offer(group);
+      if (group !== null) ranking.considerGroup(group);
       const at = key.indexOf(separator, prefix.length + 1);
       group = at < 0 ? new KeyGroup(key, false) : new KeyGroup(key.slice(0, at + separator.length), true);
     }
@@ -63,72 +63,72 @@ export function* prefixSizes(
     group.add(keys, bytes, historyBytes);
     total.add(keys, bytes, historyBytes);
   });
-  if (group !== null) ranking.offer(group);
+  if (group !== null) ranking.considerGroup(group);
   const children = ranking.trimToTop().map((each) => toPrefixChild(each, separator));
-  const { unlistedSize, unlistedCount } = ranking;
+  const { sizeOfOmittedGroups, omittedGroupCount } = ranking;
   return {
     revision,
     total,
     children,
-    others: unlistedSize,
-    otherChildren: unlistedCount,
+    others: sizeOfOmittedGroups,
+    otherChildren: omittedGroupCount,
     partial: readable !== null,
   };
 }
 
 /** Keeps the top-ranked children, and sums up the rest. Children must be offered in name order. */
-class ChildRanking {
-  readonly unlistedSize: SizeTotal = new SizeTotal();
-  unlistedCount = 0;
-  readonly #query: SizesQuery;
-  readonly #topChildren: KeyGroup[] = [];
-  #topChildrenNameBytes = 0;
+class TopKeyGroups {
+  readonly sizeOfOmittedGroups: SizeTotal = new SizeTotal();
+  omittedGroupCount = 0;
+  readonly #query: PrefixSizesQuery;
+  readonly #topGroups: KeyGroup[] = [];
+  #retainedNameAndKeyBytes = 0;
   /** The highest score of any child dropped from the ranking. A later child must exceed it to be kept. */
-  #highestDroppedScore = -1;
+  #rankingScoreToBeat = -1;
 
-  constructor(query: SizesQuery) {
+  constructor(query: PrefixSizesQuery) {
     this.#query = query;
   }
 
-  offer(group: KeyGroup): void {
+  considerGroup(group: KeyGroup): void {
     if (this.#query.withoutDeleted && group.keys === 0) return;
-    if (this.#scoreOf(group) <= this.#highestDroppedScore) return this.#addToUnlisted(group);
-    this.#topChildren.push(group);
-    this.#topChildrenNameBytes += nameBytesOf(group);
+    if (this.#rankingScoreOf(group) <= this.#rankingScoreToBeat) return this.#countAsOmittedGroup(group);
+    this.#topGroups.push(group);
+    this.#retainedNameAndKeyBytes += nameAndFirstKeyBytes(group);
     if (
-      this.#topChildren.length > 2 * this.#query.limit ||
-      this.#topChildrenNameBytes > 2 * THRESHOLDS.childNameBytes
+      this.#topGroups.length > 2 * this.#query.limit ||
+      this.#retainedNameAndKeyBytes > 2 * ALGORITHM_THRESHOLDS.childNameBytes
     )
       this.trimToTop();
   }
 
   trimToTop(): readonly KeyGroup[] {
     // The sort is stable, so equal children stay in the order of their names.
-    const kept = this.#topChildren;
-    kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
+    const kept = this.#topGroups;
+    kept.sort((a, b) => this.#rankingScoreOf(b) - this.#rankingScoreOf(a));
     while (
       kept.length > this.#query.limit ||
-      (kept.length > 1 && this.#topChildrenNameBytes > THRESHOLDS.childNameBytes)
+      (kept.length > 1 && this.#retainedNameAndKeyBytes > ALGORITHM_THRESHOLDS.childNameBytes)
     ) {
       const group = kept.pop() as KeyGroup;
-      this.#topChildrenNameBytes -= nameBytesOf(group);
-      this.#highestDroppedScore = this.#scoreOf(group);
-      this.#addToUnlisted(group);
+      this.#retainedNameAndKeyBytes -= nameAndFirstKeyBytes(group);
+      this.#rankingScoreToBeat = this.#rankingScoreOf(group);
+      this.#countAsOmittedGroup(group);
     }
     return kept;
   }
 
-  #scoreOf({ bytes, historyBytes }: KeyGroup): number {
+  #rankingScoreOf({ bytes, historyBytes }: KeyGroup): number {
     return this.#query.byName ? 0 : bytes + historyBytes;
   }
 
-  #addToUnlisted({ keys, bytes, historyBytes }: KeyGroup): void {
-    this.unlistedCount += 1;
-    this.unlistedSize.add(keys, bytes, historyBytes);
+  #countAsOmittedGroup({ keys, bytes, historyBytes }: KeyGroup): void {
+    this.omittedGroupCount += 1;
+    this.sizeOfOmittedGroups.add(keys, bytes, historyBytes);
   }
 }
 
-function nameBytesOf({ name, firstKey }: KeyGroup): number {
+function nameAndFirstKeyBytes({ name, firstKey }: KeyGroup): number {
   return name.length + Math.max(name.length, firstKey.length);
 }
 

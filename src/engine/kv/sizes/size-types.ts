@@ -3,8 +3,8 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 
-export const DEFAULT_LISTED_CHILDREN = 100;
-export const MAX_LISTED_CHILDREN = 1000;
+export const DEFAULT_PREFIX_CHILD_COUNT = 100;
+export const MAX_PREFIX_CHILD_COUNT = 1000;
 
 export interface KeyspaceSize {
   readonly keys: number;
@@ -14,7 +14,7 @@ export interface KeyspaceSize {
   readonly historyBytes: number;
 }
 
-export interface SizesQuery {
+export interface PrefixSizesQuery {
   readonly prefix: ByteString;
   /** Only keys of this range count. */
   readonly range: KeyRange;

@@ -6,37 +6,37 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { AuthState } from "../auth/auth-state.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
-import { singleKey } from "../key-range.ts";
+import { singleKeyRange } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
-import { UNKNOWN_LEASE_TTL_SECONDS, ROOT_NAME } from "../log-rules.ts";
+import { FALLBACK_LEASE_TTL_SECONDS, ROOT_NAME } from "../log-rules.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../steps.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { KeyVersionMetadata } from "../store/writing/store-writer.ts";
-import { decodeStepItems, type LeaseItem, type VersionItem } from "./items.ts";
+import { decodeCopiedVersionsAndLeases, type CopiedLease, type CopiedKeyVersion } from "./items.ts";
 import type { StandbyState, StandbyStep, StandbyStepRefusal } from "./standby-step.ts";
 import { withSourceUsers, parseAuthStateJson } from "./users.ts";
 
-interface StateAfterStep {
+interface StateAfterStandbyCommand {
   readonly store: RevisionStore;
   readonly auth: AuthState;
   readonly standby: StandbyState;
 }
 
-interface StandbyStepContext extends Omit<StateAfterStep, "standby"> {
+interface StandbyCommandContext extends Omit<StateAfterStandbyCommand, "standby"> {
   readonly standby: StandbyState | null;
   /** The log index of the command being applied. */
   readonly logIndex: number;
   /** Whether new revisions are stamped with the time of this log entry. */
-  readonly recordsTimestamps: boolean;
+  readonly shouldTimestampRevisions: boolean;
   /** Creates the empty store that receives a full copy of the source cluster. */
   readonly createEmptyStore: () => RevisionStore;
 }
 
-export function* applyStandbyStep(
-  context: StandbyStepContext,
+export function* applyStandbyCommand(
+  context: StandbyCommandContext,
   step: StandbyStep,
-): Steps<StateAfterStep | StandbyStepRefusal> {
+): Steps<StateAfterStandbyCommand | StandbyStepRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
   // A "claim" transfers the standby to a new agent. Keep the stored notes, because the new agent's copy of them may be
@@ -58,7 +58,7 @@ export function* applyStandbyStep(
 }
 
 function findRefusalReason(
-  { store, auth, standby }: StandbyStepContext,
+  { store, auth, standby }: StandbyCommandContext,
   step: StandbyStep,
 ): StandbyStepRefusal | null {
   if (standby === null) {
@@ -80,7 +80,7 @@ function findRefusalReason(
  * Applies a standby command's keys and leases, and returns the resulting store. Returns null if they are inconsistent
  * with the store.
  */
-function* applyToStore(context: StandbyStepContext, step: StandbyStep): Steps<RevisionStore | null> {
+function* applyToStore(context: StandbyCommandContext, step: StandbyStep): Steps<RevisionStore | null> {
   const { store } = context;
   switch (step.action) {
     case "stage":
@@ -95,7 +95,7 @@ function* applyToStore(context: StandbyStepContext, step: StandbyStep): Steps<Re
       break;
     case "open":
       if (step.revision < store.revision) return null;
-      if (step.revision > store.revision) store.restoreRevisions(step.revision, step.revision);
+      if (step.revision > store.revision) store.setRevisionsAfterLoad(step.revision, step.revision);
       break;
     case "claim":
   }
@@ -107,19 +107,20 @@ function* applyToStore(context: StandbyStepContext, step: StandbyStep): Steps<Re
  * Visits the key versions and leases of a standby command: first those staged by earlier log entries, then those in
  * `items`. Stops and returns false if `visit` returns false or an item is malformed.
  */
-export function* visitStepItems(
+export function* visitCopiedVersionsAndLeases(
   store: Pick<StoreReader, "staged" | "newWorkBudget">,
   { parts, items }: StandbyStep,
-  visit: (item: VersionItem | LeaseItem) => boolean,
+  visit: (item: CopiedKeyVersion | CopiedLease) => boolean,
 ): Steps<boolean> {
   const pace = store.newWorkBudget();
   try {
     for (let part = 0; part <= parts; part++) {
       const bytes = part === parts ? items : yield* retryAfterRepair(() => store.staged.read(part));
       if (bytes === null) return false;
-      for (const item of decodeStepItems(bytes)) {
+      for (const item of decodeCopiedVersionsAndLeases(bytes)) {
         if (!visit(item)) return false;
-        if (pace.spend(1 + ("value" in item ? item.value.length / BYTES_PER_WORK_UNIT : 0))) yield;
+        if (pace.chargeAndCheckExhausted(1 + ("value" in item ? item.value.length / BYTES_PER_WORK_UNIT : 0)))
+          yield;
       }
     }
   } catch (error) {
@@ -136,7 +137,7 @@ export function* visitStepItems(
 export function stepContinuesHistory(store: RevisionStore, step: StandbyStep): Steps<boolean> {
   const changed = new Map<ByteString, Pick<KeyVersionMetadata, "createRevision" | "version">>();
   let reached = store.revision;
-  return visitStepItems(store, step, (item) => {
+  return visitCopiedVersionsAndLeases(store, step, (item) => {
     if ("id" in item) return true;
     const { key, createRevision, modRevision, version } = item;
     if (modRevision === reached + 1) reached = modRevision;
@@ -149,17 +150,17 @@ export function stepContinuesHistory(store: RevisionStore, step: StandbyStep): S
 }
 
 function* applyRevisions(
-  { store, logIndex, recordsTimestamps }: StandbyStepContext,
+  { store, logIndex, shouldTimestampRevisions }: StandbyCommandContext,
   step: StandbyStep,
 ): Steps<void> {
   const { writer, leases } = store;
   // The author is empty, because the source's watch events do not include one.
-  const author = recordsTimestamps ? "" : null;
-  yield* visitStepItems(store, step, (item) => {
+  const author = shouldTimestampRevisions ? "" : null;
+  yield* visitCopiedVersionsAndLeases(store, step, (item) => {
     if ("id" in item) return applyLeaseItem(store, item, logIndex);
     if (item.modRevision > store.revision + 1) writer.commit(author);
-    if (item.lease !== NO_LEASE) leases.grant(item.lease, UNKNOWN_LEASE_TTL_SECONDS, logIndex);
-    if (item.version === 0) writer.tryFastDelete(singleKey(item.key), () => {});
+    if (item.lease !== NO_LEASE) leases.grant(item.lease, FALLBACK_LEASE_TTL_SECONDS, logIndex);
+    if (item.version === 0) writer.deleteIfSingleKeyOrEmpty(singleKeyRange(item.key), () => {});
     else writer.put(item.key, item.value, item.lease);
     return true;
   });
@@ -170,7 +171,7 @@ function* applyRevisions(
  * Grants, updates or removes a lease. A TTL of 0 requests removal, which is skipped while keys are still attached to
  * the lease. The source's revision that deletes those keys has yet to arrive.
  */
-function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
+function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLease, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
   if (ttlSeconds === 0 && leases.get(id)?.keys.size === 0) leases.remove(id);
   return true;
@@ -181,28 +182,28 @@ function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem
  * order. The old store serves reads meanwhile.
  */
 function* loadFullCopy(
-  { store: old, logIndex, createEmptyStore }: StandbyStepContext,
+  { store: old, logIndex, createEmptyStore }: StandbyCommandContext,
   step: StandbyStep,
 ): Steps<RevisionStore | null> {
   const { revision, compactedRevision } = step;
   const store = createEmptyStore();
   const placeholders: LeaseId[] = [];
   let reached = 1;
-  const isOrdered = yield* visitStepItems(old, step, (item) => {
+  const isOrdered = yield* visitCopiedVersionsAndLeases(old, step, (item) => {
     if ("id" in item) return applyLeaseItem(store, item, logIndex);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
     // Revision 1 holds the initial keys and has no history, so a key can appear in it only once.
     if (modRevision === 1 && store.get(key) !== null) return false;
     reached = modRevision;
-    if (lease !== NO_LEASE && store.leases.grant(lease, UNKNOWN_LEASE_TTL_SECONDS, logIndex))
+    if (lease !== NO_LEASE && store.leases.grant(lease, FALLBACK_LEASE_TTL_SECONDS, logIndex))
       placeholders.push(lease);
-    store.writer.restoreVersion(key, item, value, modRevision > 1);
+    store.writer.addLoadedVersion(key, item, value, modRevision > 1);
     return true;
   });
   if (!isOrdered || revision !== Math.max(reached, compactedRevision)) return null;
   for (const id of placeholders) applyLeaseItem(store, { id, ttlSeconds: 0 }, logIndex);
-  store.restoreRevisions(revision, compactedRevision);
-  store.stamps.advanceClusterTime(old.stamps.timeMs);
+  store.setRevisionsAfterLoad(revision, compactedRevision);
+  store.stamps.updateClusterTime(old.stamps.timeMs);
   return store;
 }

@@ -6,52 +6,53 @@
 import type { KeyVersion } from "../key-version.ts";
 import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
-import { CHECKSUM_FIELD, type VersionId } from "../store/version-table.ts";
+import { CHECKSUM_COLUMN, type VersionId } from "../store/version-table.ts";
 
 /**
  * A staged part stores its number in the record's `version` field, offset by this value. Version 1 is reserved for
  * records that hold revision stamps.
  */
-const PART_NUMBER_OFFSET = 2;
+const VERSION_OF_FIRST_CHUNK = 2;
 
-export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
-  return record.createRevision === 0 && record.version >= PART_NUMBER_OFFSET;
+export function isStagedStandbyChunk(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
+  return record.createRevision === 0 && record.version >= VERSION_OF_FIRST_CHUNK;
 }
 
-export class StagedParts {
+export class StagedStandbyChunks {
   readonly #tables: StoreTables;
   /** Maps each part's number, counted from 0, to the id of its record in the version table. */
-  readonly #versionIdsByPart = new Map<number, VersionId>();
+  readonly #versionIdByChunkNumber = new Map<number, VersionId>();
   /** The empty key that the records of all staged parts share, or 0 until that key is allocated. */
-  #emptyKeyRef: KeyRef = 0;
+  #refToEmptyKey: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
   }
 
   get count(): number {
-    return this.#versionIdsByPart.size;
+    return this.#versionIdByChunkNumber.size;
   }
 
   get byteLength(): number {
     let bytes = 0;
     if (this.count > 0)
-      for (const id of this.#versionIdsByPart.values()) bytes += this.#tables.segments.recordBytes(id);
+      for (const id of this.#versionIdByChunkNumber.values())
+        bytes += this.#tables.segments.recordSizeInBytes(id);
     return bytes;
   }
 
   /** Stages the next part. `bytes` is not copied, so the caller must not modify it. */
   add(bytes: Buffer): void {
     this.#tables.segments.append(
-      this.#allocatePartRecord(this.count),
+      this.#allocateVersionIdForChunk(this.count),
       { bytes, start: 0, length: bytes.length },
       true,
     );
   }
 
-  /** Reads a staged part, or returns null if it does not exist. Throws DamagedValue if the stored bytes are corrupt. */
+  /** Reads a staged part, or returns null if it does not exist. Throws DamagedValueError if the stored bytes are corrupt. */
   read(number: number): Buffer | null {
-    const id = this.#versionIdsByPart.get(number);
+    const id = this.#versionIdByChunkNumber.get(number);
     if (id === undefined) return null;
     const record = new StoredVersion(this.#tables, id, "");
     const bytes = Buffer.allocUnsafe(record.valueLength);
@@ -60,34 +61,38 @@ export class StagedParts {
   }
 
   findByChecksum(checksum: number): KeyVersion | null {
-    const id = this.#versionIdsByPart
+    const id = this.#versionIdByChunkNumber
       .values()
-      .find((each) => this.#tables.versions.get(each, CHECKSUM_FIELD) === checksum);
+      .find((each) => this.#tables.versions.get(each, CHECKSUM_COLUMN) === checksum);
     return id === undefined ? null : new StoredVersion(this.#tables, id, "");
   }
 
   clear(): void {
-    for (const id of this.#versionIdsByPart.values()) {
+    for (const id of this.#versionIdByChunkNumber.values()) {
       this.#tables.segments.markDead(id);
       this.#tables.versions.free(id);
     }
-    this.#versionIdsByPart.clear();
+    this.#versionIdByChunkNumber.clear();
   }
 
   /**
    * Adds a part that was found in a segment file to the version table. The caller must then set the part's file
    * position. Returns null if the part is already known.
    */
-  restoreRecord(version: number): VersionId | null {
-    return this.#versionIdsByPart.has(version - PART_NUMBER_OFFSET)
+  registerChunkFromSegment(version: number): VersionId | null {
+    return this.#versionIdByChunkNumber.has(version - VERSION_OF_FIRST_CHUNK)
       ? null
-      : this.#allocatePartRecord(version - PART_NUMBER_OFFSET);
+      : this.#allocateVersionIdForChunk(version - VERSION_OF_FIRST_CHUNK);
   }
 
-  #allocatePartRecord(number: number): VersionId {
+  #allocateVersionIdForChunk(number: number): VersionId {
     const { keys, versions } = this.#tables;
-    const id = versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), 1, PART_NUMBER_OFFSET + number);
-    this.#versionIdsByPart.set(number, id);
+    const id = versions.allocateRowForInternalRecord(
+      (this.#refToEmptyKey ||= keys.add("")),
+      1,
+      VERSION_OF_FIRST_CHUNK + number,
+    );
+    this.#versionIdByChunkNumber.set(number, id);
     return id;
   }
 }

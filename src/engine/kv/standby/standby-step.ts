@@ -79,10 +79,10 @@ export const EMPTY_STANDBY_STEP: StandbyStep = {
 };
 
 const ACTION_FIELD = 1;
-const ITEMS_FIELD = 2;
+const VERSIONS_AND_LEASES_FIELD = 2;
 const USERS_FIELD = 3;
 const NOTES_FIELD = 4;
-const FIRST_INTEGER_FIELD = 5;
+const FIRST_INTEGER_FIELD_NUMBER = 5;
 const INTEGER_FIELDS = [
   "agent",
   "sequence",
@@ -99,10 +99,10 @@ export function addsData({ items, parts }: StandbyStep): boolean {
 export function encodeStandbyStep(step: StandbyStep): Buffer {
   return encodeMessage([
     [ACTION_FIELD, ACTIONS.indexOf(step.action)],
-    [ITEMS_FIELD, step.items],
+    [VERSIONS_AND_LEASES_FIELD, step.items],
     [USERS_FIELD, step.users],
     [NOTES_FIELD, step.notes],
-    ...INTEGER_FIELDS.map((name, at) => [FIRST_INTEGER_FIELD + at, step[name]] as const),
+    ...INTEGER_FIELDS.map((name, at) => [FIRST_INTEGER_FIELD_NUMBER + at, step[name]] as const),
   ]);
 }
 
@@ -114,10 +114,10 @@ export function decodeStandbyStep(cursor: MessageCursor): StandbyStep {
   const step = { ...EMPTY_STANDBY_STEP };
   let action: StandbyStep["action"] | undefined = ACTIONS[0];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD + at));
-    if (count !== undefined) step[count] = cursor.readLongVarint();
+    const count = INTEGER_FIELDS.find((_, at) => tag === integerTag(FIRST_INTEGER_FIELD_NUMBER + at));
+    if (count !== undefined) step[count] = cursor.readVarint64();
     else if (tag === integerTag(ACTION_FIELD)) action = ACTIONS[cursor.readInteger()];
-    else if (tag === bytesTag(ITEMS_FIELD)) step.items = cursor.readBytes();
+    else if (tag === bytesTag(VERSIONS_AND_LEASES_FIELD)) step.items = cursor.readBytes();
     else if (tag === bytesTag(USERS_FIELD)) step.users = cursor.readByteString();
     else if (tag === bytesTag(NOTES_FIELD)) step.notes = cursor.readByteString();
     else cursor.skip(tag & 7);

@@ -24,7 +24,7 @@ export function parseAuthStateJson(text: ByteString): AuthState | null {
  * members use it to tell which state is newer. A token stays valid unless its user's password has changed.
  */
 export function withSourceUsers(own: AuthState, source: AuthState): AuthState {
-  if (own.isInitial && source.isInitial) return own;
+  if (own.hasNeverChanged && source.hasNeverChanged) return own;
   const revision = Math.max(own.revision + 1, source.revision);
   const users = Array.from(source.users, ([name, user]) => {
     const former = own.users.get(name);

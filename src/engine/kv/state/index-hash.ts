@@ -6,7 +6,7 @@ import type { StateReader } from "../state-reader.ts";
 import type { WorkBudget, Steps } from "../steps.ts";
 import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 import type { VersionId } from "../store/store-reader.ts";
-import { THRESHOLDS } from "../store/tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 
 const writer = new MessageWriter();
 
@@ -15,7 +15,7 @@ const writer = new MessageWriter();
  * each value, so no value is read.
  */
 export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: WorkBudget): Steps<number> {
-  const view = store.newView();
+  const view = store.newKeyVersionView();
   const run: VersionId[] = [];
   let hash = crc32(String(revision));
   const hashRun = (): boolean => {
@@ -24,7 +24,7 @@ export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: 
     for (const id of run) {
       const { key, modRevision, createRevision, version, lease } = view.moveTo(id);
       writer.writeField(1, lease);
-      writer.writeRange(key);
+      writer.writeByteRange(key);
       const at = writer.reserve(32);
       const { buffer } = writer;
       buffer.writeDoubleLE(modRevision, at);
@@ -33,7 +33,7 @@ export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: 
       buffer.writeUInt32LE(view.valueChecksum(), at + 24);
       buffer.writeUInt32LE(key.length, at + 28);
     }
-    hash = crc32(writer.buffer.subarray(writer.startOffset), hash);
+    hash = crc32(writer.buffer.subarray(writer.messageStartOffset), hash);
     run.length = 0;
     return true;
   };
@@ -44,7 +44,7 @@ export function* keyIndexHash({ store }: StateReader, revision: Revision, pace: 
       revision,
       false,
       pace,
-      (id) => run.push(id) < THRESHOLDS.hashRunKeys || hashRun(),
+      (id) => run.push(id) < ALGORITHM_THRESHOLDS.hashRunKeys || hashRun(),
     );
     hashRun();
   } finally {

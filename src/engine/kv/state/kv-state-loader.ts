@@ -8,7 +8,7 @@ import { isNonNegativeInteger, isInt64String, isInt64PairString, restoreStamps }
 import type { SegmentList } from "../store/segment-loader.ts";
 import { RECORD_HEADER_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
-import { isFingerprint, RetryWindow } from "../retries/retry-window.ts";
+import { isRequestFingerprint, RetryWindow } from "../retries/retry-window.ts";
 import { RevisionStore } from "../store/revision-store.ts";
 import { decodeLineageFields, NO_LINEAGE } from "./lineage.ts";
 
@@ -54,7 +54,7 @@ export class KvStateLoader {
    * The log index of the last retry record (a request or a routed call) that was loaded, to check that the indexes
    * ascend. It is reset when the kind of section changes.
    */
-  #lastRetryLogIndex = 0;
+  #logIndexOfLastRetryRecord = 0;
 
   /** `appliedIndex`: the log index of the last entry that the state contains. */
   constructor(appliedIndex: number) {
@@ -62,7 +62,7 @@ export class KvStateLoader {
   }
 
   /** Loads a section. Returns an error message, or null on success. After an error the loader must not be used again. */
-  add(section: string): string | null {
+  loadSectionOrReturnError(section: string): string | null {
     const [name, content] = parseSection(section);
     if (this.#retryWindow === null) {
       if (name !== "retryCapacity" || !isNonNegativeInteger(content) || content === 0)
@@ -74,11 +74,13 @@ export class KvStateLoader {
     if (kind === undefined || !Array.isArray(content)) return "not a section of a state";
     if (SECTION_KINDS.indexOf(kind) < SECTION_KINDS.indexOf(this.#currentSectionKind))
       return `section "${kind}" is out of order`;
-    if (kind !== this.#currentSectionKind) this.#lastRetryLogIndex = 0;
+    if (kind !== this.#currentSectionKind) this.#logIndexOfLastRetryRecord = 0;
     this.#currentSectionKind = kind;
     const isAscii = Buffer.byteLength(section) === section.length;
-    const values = isAscii ? content : content.map(toOneByteString);
-    return this.#addContent(kind, values, this.#retryWindow) ? null : `section "${kind}" has invalid content`;
+    const values = isAscii ? content : content.map(toCompactLatin1String);
+    return this.#tryLoadSectionValues(kind, values, this.#retryWindow)
+      ? null
+      : `section "${kind}" has invalid content`;
   }
 
   /** The segments that the caller must load into the store after `finish`. Null if the snapshot contains its keys inline. */
@@ -90,11 +92,11 @@ export class KvStateLoader {
   finish(): KvState | null {
     if (this.#retryWindow === null || this.#storeRevision === 0) return null;
     if (this.#segmentList !== null && this.#clusterInfo.version < MIN_VERSION_FOR_SEGMENTS) return null;
-    if (this.#format4KeyLoader?.finish(this.#store) === false) return null;
+    if (this.#format4KeyLoader?.tryPopulateStore(this.#store) === false) return null;
     if (this.#format4KeyLoader !== null && this.#lacksChangeAtCompactedRevision()) return null;
     const auth = this.#authLoader.finish();
     if (auth === null) return null;
-    this.#store.restoreRevisions(this.#storeRevision, this.#compactedRevision);
+    this.#store.setRevisionsAfterLoad(this.#storeRevision, this.#compactedRevision);
     return {
       appliedIndex: this.#appliedIndex,
       store: this.#store,
@@ -106,10 +108,13 @@ export class KvStateLoader {
   }
 
   #lacksChangeAtCompactedRevision(): boolean {
-    return this.#compactedRevision > 1 && this.#store.history.revisionAtOffset(0) !== this.#compactedRevision;
+    return (
+      this.#compactedRevision > 1 &&
+      this.#store.history.revisionOfNthOldestChange(0) !== this.#compactedRevision
+    );
   }
 
-  #addContent(kind: SectionKind, values: readonly unknown[], retries: RetryWindow): boolean {
+  #tryLoadSectionValues(kind: SectionKind, values: readonly unknown[], retries: RetryWindow): boolean {
     switch (kind) {
       case "revisions": {
         const [revision, compacted] = values;
@@ -157,16 +162,20 @@ export class KvStateLoader {
           historyStart > this.#storeRevision + 1
         )
           return false;
-        [this.#format4KeyLoader, this.#segmentList] = [null, { historyStart, segments: [] }];
+        [this.#format4KeyLoader, this.#segmentList] = [
+          null,
+          { oldestChangeRevision: historyStart, segments: [] },
+        ];
         return true;
       }
       case "segments":
         return groupsOf(7, values).every((fields) => this.#addSegment(fields));
       case "requests":
         return groupsOf(3, values).every(([name, fingerprint, index]) => {
-          if (!isInt64PairString(name) || !isFingerprint(fingerprint)) return false;
+          if (!isInt64PairString(name) || !isRequestFingerprint(fingerprint)) return false;
           return (
-            this.#acceptRetryLogIndex(index) && retries.restoreRequest(name, { fingerprint, logIndex: index })
+            this.#checkRetryRecordOrder(index) &&
+            retries.tryAddRequestFromSnapshot(name, { fingerprint, logIndex: index })
           );
         });
       case "routedCalls":
@@ -178,15 +187,15 @@ export class KvStateLoader {
             revision > 0 ? { revision, response } : response === "" ? null : parseRefusal(response);
           if (answer === undefined) return false;
           return (
-            this.#acceptRetryLogIndex(index) &&
-            retries.sessions.restoreCall({ routerId, routerCall, logIndex: index, answer })
+            this.#checkRetryRecordOrder(index) &&
+            retries.sessions.tryAddCallFromSnapshot({ routerId, routerCall, logIndex: index, answer })
           );
         });
       case "sessions":
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
           if (!isInt64String(id) || !isNonNegativeInteger(pending) || !isNonNegativeInteger(forgotten))
             return false;
-          return retries.sessions.restoreSession(Number(id), {
+          return retries.sessions.tryAddSessionFromSnapshot(Number(id), {
             lowestPendingCall: pending,
             highestEvictedCall: forgotten,
           });
@@ -214,20 +223,24 @@ export class KvStateLoader {
     if (records === 0 || records * RECORD_HEADER_BYTES > keysSize) return false;
     const keys = { size: keysSize, checksum: keysChecksum };
     const info = {
-      predatesHistory: isBase === 1,
+      predatesRetainedHistory: isBase === 1,
       recordCount: records,
       keys,
       values: { size, checksum },
-      deadBitmap: Buffer.from(dead, "base64"),
+      deadRecordBitmap: Buffer.from(dead, "base64"),
     };
     return this.#segmentList?.segments.push(info) !== undefined;
   }
 
   /** Checks that the log indexes of remembered calls strictly ascend, and do not exceed the applied index. */
-  #acceptRetryLogIndex(index: unknown): index is number {
-    if (!isNonNegativeInteger(index) || index <= this.#lastRetryLogIndex || index > this.#appliedIndex)
+  #checkRetryRecordOrder(index: unknown): index is number {
+    if (
+      !isNonNegativeInteger(index) ||
+      index <= this.#logIndexOfLastRetryRecord ||
+      index > this.#appliedIndex
+    )
       return false;
-    this.#lastRetryLogIndex = index;
+    this.#logIndexOfLastRetryRecord = index;
     return true;
   }
 }
@@ -273,7 +286,7 @@ function parseSection(section: string): readonly unknown[] {
 }
 
 /** Converts a string to one byte per character, to save memory. JSON.parse returns two-byte strings for non-ASCII input. */
-function toOneByteString(value: unknown): unknown {
+function toCompactLatin1String(value: unknown): unknown {
   return typeof value === "string" ? Buffer.from(value, "latin1").toString("latin1") : value;
 }
 

@@ -13,7 +13,7 @@
  *                  jumped back, two more fields give the revision of the last jump and the time before that jump.
  *                  Since cluster version 3.
  *   history        the revision of the oldest change in the segments
- *   segments       per segment: `predatesHistory`, record count, size and checksum of the keys file, size and checksum of the
+ *   segments       per segment: `predatesRetainedHistory`, record count, size and checksum of the keys file, size and checksum of the
  *                  values file, bitmap of dead records (store/value-segment.ts)
  *   requests       per client request kept to detect retries, oldest first: id, fingerprint, log index
  *   routedCalls    per frontend call kept to detect retries, oldest first: id, log index, revision, response.
@@ -35,11 +35,11 @@ import { authSectionItems } from "../auth/auth-sections.ts";
 import type { ClusterInfo } from "../cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../cluster-version.ts";
 import { format4Sections } from "../legacy/format4-keys.ts";
-import { packSections, stampFields, type Scalar } from "./sections.ts";
+import { packSections, encodeStampStateFields, type Scalar } from "./sections.ts";
 import { FrozenStore, type FrozenSegment } from "../store/frozen-store.ts";
-import type { FrozenRetries, RetryWindow } from "../retries/retry-window.ts";
+import type { FrozenRetryWindow, RetryWindow } from "../retries/retry-window.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
-import { lineageFields, NO_LINEAGE, type Lineage } from "./lineage.ts";
+import { encodeLineageFields, NO_LINEAGE, type Lineage } from "./lineage.ts";
 
 export interface KvState {
   /** The log index of the last entry that the state contains. */
@@ -52,7 +52,7 @@ export interface KvState {
 }
 
 /** The frozen parts of a state that go into a snapshot. `encodeSections` iterates over each part once. */
-export interface FrozenStateParts extends FrozenRetries {
+export interface FrozenStateParts extends FrozenRetryWindow {
   readonly retryCapacity: number;
   readonly store: FrozenStore;
   readonly auth: AuthState;
@@ -81,7 +81,7 @@ export function freezeState(state: KvState): FrozenState {
     store,
     clusterInfo.version >= MIN_VERSION_FOR_SEGMENTS ? "segments" : "history",
   );
-  const parts = freezeParts(state, frozen);
+  const parts = freezeRestOfState(state, frozen);
   let isReleased = false;
   return {
     appliedIndex,
@@ -99,17 +99,17 @@ export function freezeState(state: KvState): FrozenState {
 }
 
 /** Combines an already frozen store with a point-in-time copy of the rest of the state. */
-export function freezeParts(
+export function freezeRestOfState(
   { retryWindow, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
   frozen: FrozenStore,
 ): FrozenStateParts {
   return {
-    retryCapacity: retryWindow.capacity,
+    retryCapacity: retryWindow.maxRememberedRequests,
     store: frozen,
     auth,
     clusterInfo,
     lineage,
-    ...retryWindow.freeze(),
+    ...retryWindow.frozenCopy(),
   };
 }
 
@@ -117,7 +117,7 @@ export function freezeParts(
 export function* sectionsWithEmptyStore(parts: FrozenStateParts): Generator<string, void, undefined> {
   yield JSON.stringify({ retryCapacity: parts.retryCapacity });
   yield JSON.stringify({ revisions: [1, 0] });
-  yield* sectionsAfterStore(parts);
+  yield* encodeNonStoreSections(parts);
 }
 
 /** Yields the sections of a state, which must not change meanwhile. */
@@ -138,16 +138,17 @@ function* encodeSections(parts: FrozenStateParts): Generator<string, void, undef
   if (store.segments === null) {
     yield* format4Sections(store);
   } else {
-    yield* packSections("leaseTimes", savedTtlItems(store), (item) => item);
-    if (store.stamps.clusterTimeMs > 0) yield JSON.stringify({ stamps: stampFields(store.stamps) });
-    yield JSON.stringify({ history: [store.historyStart] });
+    yield* packSections("leaseTimes", leaseTtlSnapshotRows(store), (item) => item);
+    if (store.stamps.clusterTimeMs > 0)
+      yield JSON.stringify({ stamps: encodeStampStateFields(store.stamps) });
+    yield JSON.stringify({ history: [store.oldestChangeRevision] });
     yield* packSections(
       "segments",
       store.segments,
-      ({ info: { predatesHistory, recordCount, keys, values, deadBitmap } }) => {
-        const bits = deadBitmap.some((byte) => byte !== 0) ? deadBitmap.toString("base64") : "";
+      ({ info: { predatesRetainedHistory, recordCount, keys, values, deadRecordBitmap } }) => {
+        const bits = deadRecordBitmap.some((byte) => byte !== 0) ? deadRecordBitmap.toString("base64") : "";
         return [
-          Number(predatesHistory),
+          Number(predatesRetainedHistory),
           recordCount,
           keys.size,
           keys.checksum,
@@ -158,14 +159,14 @@ function* encodeSections(parts: FrozenStateParts): Generator<string, void, undef
       },
     );
   }
-  yield* sectionsAfterStore(parts);
+  yield* encodeNonStoreSections(parts);
 }
 
-function* sectionsAfterStore(parts: FrozenStateParts): Generator<string, void, undefined> {
+function* encodeNonStoreSections(parts: FrozenStateParts): Generator<string, void, undefined> {
   yield* packSections("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.logIndex]);
   yield* packSections("routedCalls", parts.calls, ([name, { logIndex, answer }]) => {
     const { revision, response } =
-      typeof answer === "string" ? { revision: 0, response: answer } : (answer ?? NO_ANSWER);
+      typeof answer === "string" ? { revision: 0, response: answer } : (answer ?? EMPTY_CACHED_RESPONSE);
     return [name, logIndex, revision, response];
   });
   yield* packSections("sessions", parts.sessions, ([routerId, { lowestPendingCall, highestEvictedCall }]) => [
@@ -174,15 +175,15 @@ function* sectionsAfterStore(parts: FrozenStateParts): Generator<string, void, u
     highestEvictedCall,
   ]);
   yield* packSections("clusterInfo", parts.clusterInfo.toChanges(), (change) => [JSON.stringify(change)]);
-  if (parts.lineage?.checksum) yield JSON.stringify({ lineage: lineageFields(parts.lineage) });
+  if (parts.lineage?.checksum) yield JSON.stringify({ lineage: encodeLineageFields(parts.lineage) });
   for (const [name, items] of authSectionItems(parts.auth)) yield* packSections(name, items, (item) => item);
 }
 
-function* savedTtlItems(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {
+function* leaseTtlSnapshotRows(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {
   for (const [at, { id, grantIndex }] of store.leases.entries()) {
     const seconds = store.leaseRemainingSeconds[at] ?? 0;
     if (grantIndex > 0 || seconds > 0) yield [`${id}`, grantIndex, seconds];
   }
 }
 
-const NO_ANSWER = { revision: 0, response: "" };
+const EMPTY_CACHED_RESPONSE = { revision: 0, response: "" };

@@ -16,7 +16,7 @@ import { crc32 } from "node:zlib";
 export const MAX_LINEAGE_SAMPLES = 512;
 
 /** The fields of a Raft entry that the lineage checksum covers. */
-export interface ChecksummedEntry {
+export interface EntryToChecksum {
   readonly index: number;
   readonly term: number;
   readonly payload:
@@ -46,14 +46,14 @@ export interface Lineage {
 export const NO_LINEAGE: Lineage = { checksum: 0, samples: [], shouldSampleNextEntry: true };
 
 /** Returns the running checksum after an entry. It is never 0. */
-export function lineageChecksumAfter(checksum: number, { index, term, payload }: ChecksummedEntry): number {
+export function lineageChecksumAfter(checksum: number, { index, term, payload }: EntryToChecksum): number {
   if (payload.kind === "command") return crc32(payload.command, checksum) || 1;
   const ids = payload.kind === "configuration" ? payload.configuration.map(({ id }) => id) : [];
   return crc32(`${index} ${term} ${ids.join()}`, checksum) || 1;
 }
 
 /** Returns the checksum of the last lineage sample at or before log index `index`, or 0 if there is no such sample. */
-export function sampleChecksumAt(waypoints: readonly LineageSample[], index: number): number {
+export function checksumOfSampleAtOrBefore(waypoints: readonly LineageSample[], index: number): number {
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
 
@@ -61,19 +61,19 @@ export function sampleChecksumAt(waypoints: readonly LineageSample[], index: num
  * A sentinel checksum for entries from before a standby's last full copy of its source. The copy replaced all keys, so
  * the current state does not descend from those entries.
  */
-export const SEVERED_LINEAGE_CHECKSUM = 2 ** 32;
+export const NEVER_MATCHING_LINEAGE_CHECKSUM = 2 ** 32;
 
 /**
  * Returns a standby's lineage samples for comparison with a backup archive. At `loadIndex`, a full copy of the source
  * replaced all keys. Earlier samples are therefore replaced with a sentinel, so that an older archive does not match.
  */
-export function samplesSinceFullCopy(
+export function lineageSinceStandbyFullCopy(
   waypoints: readonly LineageSample[],
   loadIndex: number,
 ): readonly LineageSample[] {
   return [
-    { index: 1, checksum: SEVERED_LINEAGE_CHECKSUM },
-    { index: loadIndex, checksum: sampleChecksumAt(waypoints, loadIndex) },
+    { index: 1, checksum: NEVER_MATCHING_LINEAGE_CHECKSUM },
+    { index: loadIndex, checksum: checksumOfSampleAtOrBefore(waypoints, loadIndex) },
     ...waypoints.filter(({ index }) => index > loadIndex),
   ];
 }
@@ -95,7 +95,7 @@ export class LineageRecorder {
     };
   }
 
-  add(entry: ChecksummedEntry): void {
+  add(entry: EntryToChecksum): void {
     const isCommand = entry.payload.kind === "command";
     // The lineage starts at the first command, because unrelated clusters begin with the same no-op.
     if (!isCommand && this.#checksum === 0) return;
@@ -108,11 +108,15 @@ export class LineageRecorder {
 }
 
 /** Encodes a lineage as the fields of its checkpoint section. */
-export function lineageFields({ checksum, samples, shouldSampleNextEntry }: Lineage): readonly number[] {
+export function encodeLineageFields({
+  checksum,
+  samples,
+  shouldSampleNextEntry,
+}: Lineage): readonly number[] {
   return [checksum, Number(shouldSampleNextEntry), ...samples.flatMap((each) => [each.index, each.checksum])];
 }
 
-/** Decodes the output of `lineageFields`. Returns null if it is malformed. */
+/** Decodes the output of `encodeLineageFields`. Returns null if it is malformed. */
 export function decodeLineageFields([checksum = 0, isOpen, ...pairs]: readonly number[]): Lineage | null {
   const waypoints = pairs.flatMap((index, at) =>
     at % 2 === 0 ? [{ index, checksum: pairs[at + 1] ?? 0 }] : [],

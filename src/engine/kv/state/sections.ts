@@ -42,7 +42,7 @@ export function* packSections<T>(
   if (values.length > 0) yield JSON.stringify({ [name]: values });
 }
 
-export function stampFields({
+export function encodeStampStateFields({
   firstRevision,
   clusterTimeMs,
   sealedBlocksChecksum,
@@ -58,7 +58,7 @@ export function stampFields({
   ];
 }
 
-/** Restores stamps from the output of `stampFields`. Returns false if it is malformed. */
+/** Restores stamps from the output of `encodeStampStateFields`. Returns false if it is malformed. */
 export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boolean {
   const [firstRevision, timeMs, checksum, newest, stepped = 0, fromMs = 0] = values;
   if (

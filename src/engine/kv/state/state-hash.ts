@@ -5,44 +5,44 @@
  */
 import { createHash } from "node:crypto";
 import { authSectionItems } from "../auth/auth-sections.ts";
-import { LIMIT_MEASURES } from "../limits.ts";
+import { LIMIT_KINDS } from "../limits.ts";
 import type { FrozenStateParts } from "./kv-state.ts";
-import { stampFields } from "./sections.ts";
+import { encodeStampStateFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
 /**
- * Hashing yields after this many bytes, which take 1 to 2 ms. Each item is charged `ITEM_OVERHEAD_BYTES` on top of its
+ * Hashing yields after this many bytes, which take 1 to 2 ms. Each item is charged `OVERHEAD_BYTES_PER_HASH_INPUT` on top of its
  * size, so a step covers at most 1,024 items.
  */
 const BYTES_PER_STEP = 1024 * 1024;
-const ITEM_OVERHEAD_BYTES = 1024;
+const OVERHEAD_BYTES_PER_HASH_INPUT = 1024;
 
 type HashedParts = Omit<FrozenStateParts, "retryCapacity">;
 
 /** The fields to hash next. Null adds nothing to the hash, but counts as work, so that hashing still yields regularly. */
-type HashItem = readonly [fields: readonly unknown[] | null];
+type HashInput = readonly [fields: readonly unknown[] | null];
 
 /** Hashes a frozen state, while the state machine continues. */
 export class IncrementalStateHash {
   readonly #store: FrozenStore;
-  readonly #items: Iterator<HashItem, void>;
+  readonly #hashInputs: Iterator<HashInput, void>;
   readonly #hash = createHash("sha256");
 
   /** With `hasKeys` false, computes the hash for `raftkv check`, which covers alarms and archives instead of keys. */
   constructor(parts: HashedParts, hasKeys: boolean = true) {
     this.#store = parts.store;
-    this.#items = itemsToHash(parts, hasKeys);
+    this.#hashInputs = hashInputsOfState(parts, hasKeys);
   }
 
   /** Hashes the next batch of items. Returns the final hash, or null if items remain. */
-  step(): string | null {
+  advanceAndGetHashIfDone(): string | null {
     for (let bytes = 0; bytes < BYTES_PER_STEP;) {
-      const next = this.#items.next();
+      const next = this.#hashInputs.next();
       if (next.done === true) return this.#hash.digest("hex").slice(0, 32);
       const [fields] = next.value;
       const text = fields === null ? "" : JSON.stringify(fields);
       this.#hash.update(text);
-      bytes += ITEM_OVERHEAD_BYTES + text.length;
+      bytes += OVERHEAD_BYTES_PER_HASH_INPUT + text.length;
     }
     return null;
   }
@@ -53,13 +53,13 @@ export class IncrementalStateHash {
   }
 }
 
-function* itemsToHash(
+function* hashInputsOfState(
   { store, auth, clusterInfo, requests, calls, sessions }: HashedParts,
   hasKeys: boolean,
-): Generator<HashItem, void> {
+): Generator<HashInput, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
-  if (store.stamps.clusterTimeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
-  if (hasKeys) yield* keyItems(store);
+  if (store.stamps.clusterTimeMs > 0) yield [["stamps", ...encodeStampStateFields(store.stamps)]];
+  if (hasKeys) yield* hashInputsOfKeys(store);
   else
     yield [
       [clusterInfo.alarms.map(({ member, type }) => `${member} ${type}`).toSorted(), clusterInfo.archives],
@@ -69,7 +69,7 @@ function* itemsToHash(
   for (const [section, items] of authSectionItems(auth)) for (const item of items) yield [[section, ...item]];
   for (const limit of clusterInfo.limits)
     yield [
-      ["limit", limit.scope, limit.name, limit.isDryRun, ...LIMIT_MEASURES.map((measure) => limit[measure])],
+      ["limit", limit.scope, limit.name, limit.isDryRun, ...LIMIT_KINDS.map((measure) => limit[measure])],
     ];
   for (const [name, { fingerprint, logIndex }] of requests) yield [["request", name, fingerprint, logIndex]];
   for (const [name, { logIndex }] of calls) yield [["call", name, logIndex]];
@@ -78,8 +78,8 @@ function* itemsToHash(
 }
 
 /** Yields the items to hash for all keys. Uses each value's stored CRC-32, so no value is read. */
-function* keyItems(store: FrozenStore): Generator<HashItem, void> {
-  for (const found of store.versions()) {
+function* hashInputsOfKeys(store: FrozenStore): Generator<HashInput, void> {
+  for (const found of store.keyVersionsAtRevision()) {
     if (found === null) {
       // Deleted keys are not hashed, because members free them at different times.
       yield [null];

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../../base/errors.ts";
-import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
+import type { KeyVersion, KeyVersionWithValue, Revision } from "../key-version.ts";
 import type { LeaseRecord } from "../leases.ts";
 import { forEachBatch } from "../sorting.ts";
 import type { WorkBudget, Steps } from "../steps.ts";
@@ -7,14 +7,14 @@ import type { PinEvictionHandler } from "./pins.ts";
 import { FULL_KEY_RANGE, type RevisionStore } from "./revision-store.ts";
 import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
-import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
-import { MOD_REVISION_FIELD, type VersionId, type VersionTable } from "./version-table.ts";
+import type { SegmentInfo, KeyValueSegment } from "./value-segment.ts";
+import { MOD_REVISION_COLUMN, type VersionId, type VersionTable } from "./version-table.ts";
 import type { VersionView } from "./version-view.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 /** A segment as it was at one moment. */
 export interface FrozenSegment {
-  readonly segment: ValueSegment;
+  readonly segment: KeyValueSegment;
   readonly info: SegmentInfo;
 }
 
@@ -28,7 +28,7 @@ export function keepSegmentsOpen(frozen: readonly FrozenSegment[]): () => void {
 export class FrozenStore {
   readonly revision: Revision;
   readonly compactedRevision: Revision;
-  readonly historyStart: Revision;
+  readonly oldestChangeRevision: Revision;
   /** The number of keys. */
   readonly keyCount: number;
   /** The leases, oldest first. */
@@ -41,8 +41,8 @@ export class FrozenStore {
   /** Releases the pinned revision or the segments. Idempotent. */
   readonly release: () => void;
   readonly #store: RevisionStore;
-  /** The first revision of each block that `stampBlocks` has found, cached so that it searches only once. */
-  #cachedStampBlockStarts: readonly Revision[] | null = null;
+  /** The first revision of each block that `findRevisionStampBlocks` has found, cached so that it searches only once. */
+  #firstRevisionsOfStampBlocks: readonly Revision[] | null = null;
 
   /**
    * `needs` names the data that the caller will read. The store keeps that data until `release` is called. If `needs`
@@ -54,10 +54,10 @@ export class FrozenStore {
     onEvict: PinEvictionHandler | null = null,
   ) {
     this.#store = store;
-    if (needs === "segments") while (store.keyDeleter.writeDeferredBatch());
+    if (needs === "segments") while (store.keyDeleter.writeSomeDeferredTombstones());
     this.revision = store.revision;
     this.compactedRevision = store.compactedRevision;
-    this.historyStart = store.historyStart;
+    this.oldestChangeRevision = store.oldestChangeRevision;
     this.keyCount = store.keyCount;
     this.stamps = store.stamps.state;
     const leases = [...store.leases.all()];
@@ -74,7 +74,7 @@ export class FrozenStore {
   }
 
   /** Returns each key's version at `revision`, in key order. Yields null for a key that does not exist at that revision. */
-  versions(revision: Revision = this.revision): Iterable<LiveVersion | null> {
+  keyVersionsAtRevision(revision: Revision = this.revision): Iterable<KeyVersionWithValue | null> {
     return this.#store.versionsAt(FULL_KEY_RANGE, revision);
   }
 
@@ -82,27 +82,27 @@ export class FrozenStore {
    * Returns the ids of the key versions that were written before the compacted revision and were still current at it,
    * sorted by revision.
    */
-  *versionsBeforeHistory(pace: WorkBudget): Steps<Uint32Array> {
+  *versionIdsSurvivingCompaction(pace: WorkBudget): Steps<Uint32Array> {
     const store = this.#store;
     // Always include keys written at revision 1, because the history has no events for that revision.
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
     yield* store.visitKeysAt(FULL_KEY_RANGE, Math.max(1, this.compactedRevision), false, pace, (id) => {
-      if (store.versions.getFloat64(id, MOD_REVISION_FIELD) >= end) return true;
+      if (store.versions.getFloat64(id, MOD_REVISION_COLUMN) >= end) return true;
       if (count === ids.length) ids = withDoubleCapacity(ids);
       ids[count++] = id;
       return true;
     });
     ids = ids.subarray(0, count);
-    for (let unit = 1; unit < end; unit *= THRESHOLDS.revisionRadix) {
+    for (let unit = 1; unit < end; unit *= ALGORITHM_THRESHOLDS.revisionRadix) {
       ids = yield* radixSortPass(store.versions, ids, unit, pace);
     }
     return ids;
   }
 
-  newView(): VersionView {
-    return this.#store.newView();
+  newKeyVersionView(): VersionView {
+    return this.#store.newKeyVersionView();
   }
 
   /**
@@ -110,27 +110,27 @@ export class FrozenStore {
    * whose ids are in `base`. The newest block is left out, because `this.stamps` holds it. Returns a function that
    * reads the blocks in order. Reading throws RaftKvError if a block is damaged.
    */
-  *stampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
+  *findRevisionStampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;
     const found: Revision[] = [];
     const newest =
       this.stamps.newestBlock.length === 0 ? 0 : StampBlock.decode(this.stamps.newestBlock).startRevision;
     const note = (revision: Revision): void => {
       const start = blockStartOf(revision);
-      if (start < newest && start !== found.at(-1) && stamps.blockRecordFor(start) !== null)
+      if (start < newest && start !== found.at(-1) && stamps.storedStampBlockFor(start) !== null)
         found.push(start);
     };
-    if (this.#cachedStampBlockStarts === null && newest > 0) {
+    if (this.#firstRevisionsOfStampBlocks === null && newest > 0) {
       for (let at = 0; at < base.length; at++) {
-        note(this.#store.versions.getFloat64(base[at] as VersionId, MOD_REVISION_FIELD));
-        if (pace.spend(1)) yield;
+        note(this.#store.versions.getFloat64(base[at] as VersionId, MOD_REVISION_COLUMN));
+        if (pace.chargeAndCheckExhausted(1)) yield;
       }
-      for (const id of this.changeIds()) {
-        note(this.#store.versions.getFloat64(id, MOD_REVISION_FIELD));
-        if (pace.spend(1)) yield;
+      for (const id of this.versionIdsOfChanges()) {
+        note(this.#store.versions.getFloat64(id, MOD_REVISION_COLUMN));
+        if (pace.chargeAndCheckExhausted(1)) yield;
       }
     }
-    const starts = (this.#cachedStampBlockStarts ??= found);
+    const starts = (this.#firstRevisionsOfStampBlocks ??= found);
     return () =>
       starts.values().map((start) => {
         const bytes = stamps.readEncodedBlock(start);
@@ -141,12 +141,12 @@ export class FrozenStore {
 
   /** Returns all changes from the compacted revision on. */
   changes(): Iterable<KeyVersion> {
-    return this.changeIds().map((id) => this.#store.version(id));
+    return this.versionIdsOfChanges().map((id) => this.#store.version(id));
   }
 
   /** Yields the version ids of all changes from the compacted revision on. */
-  changeIds(): Generator<VersionId, void, undefined> {
-    return this.#store.history.idsBetween(this.compactedRevision, this.revision);
+  versionIdsOfChanges(): Generator<VersionId, void, undefined> {
+    return this.#store.history.versionIdsInRevisionRange(this.compactedRevision, this.revision);
   }
 
   /** Returns the version that a change replaced. Returns null if that version is compacted, even if it has not been freed yet. */
@@ -171,15 +171,15 @@ function* radixSortPass(
   pace: WorkBudget,
 ): Steps<Uint32Array> {
   const digits = new Uint16Array(ids.length);
-  const places = new Uint32Array(THRESHOLDS.revisionRadix + 1);
+  const places = new Uint32Array(ALGORITHM_THRESHOLDS.revisionRadix + 1);
   yield* forEachBatch(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)
       digits[at] =
-        (versions.getFloat64(ids[at] as VersionId, MOD_REVISION_FIELD) / unit) &
-        (THRESHOLDS.revisionRadix - 1);
+        (versions.getFloat64(ids[at] as VersionId, MOD_REVISION_COLUMN) / unit) &
+        (ALGORITHM_THRESHOLDS.revisionRadix - 1);
     for (let at = start; at < end; at++) (places[(digits[at] as number) + 1] as number)++;
   });
-  for (let digit = 1; digit < THRESHOLDS.revisionRadix; digit++)
+  for (let digit = 1; digit < ALGORITHM_THRESHOLDS.revisionRadix; digit++)
     (places[digit] as number) += places[digit - 1] as number;
   const sorted = new Uint32Array(ids.length);
   yield* forEachBatch(ids.length, pace, (start, end) => {

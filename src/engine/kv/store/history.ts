@@ -6,13 +6,13 @@ import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
 import {
-  PREVIOUS_ID_FIELD,
-  MOD_REVISION_FIELD,
+  PREVIOUS_VERSION_ID_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
-  CHANGE_NUMBER_FIELD,
+  CHANGE_NUMBER_COLUMN,
   type VersionId,
 } from "./version-table.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 /** The sequence number of a put or deletion in the history, counted since the store was loaded. */
 export type ChangeNumber = number;
@@ -45,37 +45,37 @@ export class ChangeHistory {
 
   add(id: VersionId): void {
     const at = this.#end++ - this.#firstPageStart;
-    if (at === this.#pages.length * THRESHOLDS.historyArrayChanges)
-      this.#pages.push(new Uint32Array(THRESHOLDS.historyArrayChanges));
-    (this.#pages[this.#pages.length - 1] as Uint32Array)[at % THRESHOLDS.historyArrayChanges] = id;
+    if (at === this.#pages.length * ALGORITHM_THRESHOLDS.historyArrayChanges)
+      this.#pages.push(new Uint32Array(ALGORITHM_THRESHOLDS.historyArrayChanges));
+    (this.#pages[this.#pages.length - 1] as Uint32Array)[at % ALGORITHM_THRESHOLDS.historyArrayChanges] = id;
   }
 
   dropOldest(): void {
     this.#start += 1;
-    if (this.#start - this.#firstPageStart < THRESHOLDS.historyArrayChanges) return;
+    if (this.#start - this.#firstPageStart < ALGORITHM_THRESHOLDS.historyArrayChanges) return;
     this.#pages.shift();
     this.#firstPageStart = this.#start;
   }
 
   versionIdOf(change: ChangeNumber): VersionId {
     const at = change - this.#firstPageStart;
-    return (this.#pages[Math.floor(at / THRESHOLDS.historyArrayChanges)] as Uint32Array)[
-      at % THRESHOLDS.historyArrayChanges
+    return (this.#pages[Math.floor(at / ALGORITHM_THRESHOLDS.historyArrayChanges)] as Uint32Array)[
+      at % ALGORITHM_THRESHOLDS.historyArrayChanges
     ] as VersionId;
   }
 
   /** Returns the position in the history of the put or delete that created this version of a key. */
   changeNumberOf(id: VersionId): ChangeNumber {
     // The version table stores only the low 32 bits of the change number, so restore the high bits from `#start`.
-    return this.#start + ((this.#tables.versions.get(id, CHANGE_NUMBER_FIELD) - this.#start) >>> 0);
+    return this.#start + ((this.#tables.versions.get(id, CHANGE_NUMBER_COLUMN) - this.#start) >>> 0);
   }
 
   revisionOf(change: ChangeNumber): Revision {
-    return this.#tables.versions.getFloat64(this.versionIdOf(change), MOD_REVISION_FIELD);
+    return this.#tables.versions.getFloat64(this.versionIdOf(change), MOD_REVISION_COLUMN);
   }
 
   /** Returns the revision of the change at offset `count` from the oldest one, or null if the history is shorter. */
-  revisionAtOffset(count: number): Revision | null {
+  revisionOfNthOldestChange(count: number): Revision | null {
     return count < this.length ? this.revisionOf(this.#start + count) : null;
   }
 
@@ -90,11 +90,11 @@ export class ChangeHistory {
 
   /** Yields the changes in revisions `first` to `last`, skipping any that a compaction frees during the iteration. */
   between(first: Revision, last: Revision): IteratorObject<KeyVersion> {
-    return this.idsBetween(first, last).map((id) => new StoredVersion(this.#tables, id));
+    return this.versionIdsInRevisionRange(first, last).map((id) => new StoredVersion(this.#tables, id));
   }
 
   /** Yields the version ids of the changes in revisions `first` to `last`, skipping any that are freed meanwhile. */
-  *idsBetween(first: Revision, last: Revision): Generator<VersionId, void, undefined> {
+  *versionIdsInRevisionRange(first: Revision, last: Revision): Generator<VersionId, void, undefined> {
     for (let change = this.firstChangeSince(first); ; change++) {
       change = Math.max(change, this.#start);
       if (change >= this.#end || this.revisionOf(change) > last) return;
@@ -106,8 +106,8 @@ export class ChangeHistory {
   previousVersionOf({ id, key, modRevision }: KeyVersion): KeyVersion | null {
     const { versions } = this.#tables;
     const former =
-      versions.getFloat64(id, MOD_REVISION_FIELD) === modRevision
-        ? versions.get(id, PREVIOUS_ID_FIELD)
+      versions.getFloat64(id, MOD_REVISION_COLUMN) === modRevision
+        ? versions.get(id, PREVIOUS_VERSION_ID_COLUMN)
         : NO_VERSION;
     return former === NO_VERSION ? null : new StoredVersion(this.#tables, former, key);
   }

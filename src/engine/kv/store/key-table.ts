@@ -5,19 +5,19 @@
 import { assert } from "../../../base/assert.ts";
 import { writeByteString, type ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 /** The address of a key in the KeyTable: a buffer number, and an offset in that buffer in units of 8 bytes. Never 0. */
 export type KeyRef = number;
 
-const CELL_OFFSET_BITS = 13;
-const CELL_OFFSET_MASK = (1 << CELL_OFFSET_BITS) - 1;
-const BUFFER_BYTES = 8 << CELL_OFFSET_BITS;
+const KEY_REF_OFFSET_BITS = 13;
+const KEY_REF_OFFSET_MASK = (1 << KEY_REF_OFFSET_BITS) - 1;
+const SHARED_KEY_BUFFER_BYTES = 8 << KEY_REF_OFFSET_BITS;
 /** The number of buffers that a 32-bit KeyRef can address. */
-export const MAX_KEY_BUFFERS = 2 ** (32 - CELL_OFFSET_BITS);
+export const MAX_KEY_BUFFERS = 2 ** (32 - KEY_REF_OFFSET_BITS);
 const LENGTH_PREFIX_BYTES = 4;
 /** A key whose cell would exceed this size gets a dedicated buffer. */
-const MAX_CELL_BYTES = BUFFER_BYTES / 4;
+const MAX_SHARED_ALLOCATION_BYTES = SHARED_KEY_BUFFER_BYTES / 4;
 
 const NO_BUFFER = Buffer.alloc(0);
 
@@ -27,7 +27,7 @@ export class KeyTable {
   /** The head of the free list for each cell size. A free cell stores the next one in its length field. */
   readonly #freeListsBySize = new Map<number, KeyRef>();
   #currentBufferNumber = 0;
-  #nextCellOffset = BUFFER_BYTES;
+  #nextAllocationOffset = SHARED_KEY_BUFFER_BYTES;
   #usedBytes = 0;
 
   /** The memory used by the stored keys. */
@@ -41,61 +41,61 @@ export class KeyTable {
   }
 
   add(key: ByteString): KeyRef {
-    const ref = this.#allocate(cellBytes(key.length));
+    const ref = this.#allocate(bytesToAllocateForKey(key.length));
     const buffer = this.bufferOf(ref);
-    buffer.writeUInt32LE(key.length, cellOffset(ref));
-    writeByteString(key, buffer, this.startOf(ref));
+    buffer.writeUInt32LE(key.length, allocationOffsetOf(ref));
+    writeByteString(key, buffer, this.keyOffsetInBuffer(ref));
     return ref;
   }
 
-  addBytes(source: Buffer, start: number, length: number): KeyRef {
-    const ref = this.#allocate(cellBytes(length));
+  addKeyFromBuffer(source: Buffer, start: number, length: number): KeyRef {
+    const ref = this.#allocate(bytesToAllocateForKey(length));
     const buffer = this.bufferOf(ref);
-    buffer.writeUInt32LE(length, cellOffset(ref));
-    copyKey(source, start, length, buffer, this.startOf(ref));
+    buffer.writeUInt32LE(length, allocationOffsetOf(ref));
+    copyKey(source, start, length, buffer, this.keyOffsetInBuffer(ref));
     return ref;
   }
 
   free(ref: KeyRef): void {
-    const size = cellBytes(this.lengthOf(ref));
+    const size = bytesToAllocateForKey(this.lengthOf(ref));
     this.#usedBytes -= size;
-    if (size > MAX_CELL_BYTES) {
-      this.#buffers[ref >>> CELL_OFFSET_BITS] = NO_BUFFER;
-      this.#freeBufferNumbers.push(ref >>> CELL_OFFSET_BITS);
+    if (size > MAX_SHARED_ALLOCATION_BYTES) {
+      this.#buffers[ref >>> KEY_REF_OFFSET_BITS] = NO_BUFFER;
+      this.#freeBufferNumbers.push(ref >>> KEY_REF_OFFSET_BITS);
     } else {
-      this.bufferOf(ref).writeUInt32LE(this.#freeListsBySize.get(size) ?? 0, cellOffset(ref));
+      this.bufferOf(ref).writeUInt32LE(this.#freeListsBySize.get(size) ?? 0, allocationOffsetOf(ref));
       this.#freeListsBySize.set(size, ref);
     }
   }
 
   bufferOf(ref: KeyRef): Buffer {
-    return this.#buffers[ref >>> CELL_OFFSET_BITS] as Buffer;
+    return this.#buffers[ref >>> KEY_REF_OFFSET_BITS] as Buffer;
   }
 
-  startOf(ref: KeyRef): number {
-    return cellOffset(ref) + LENGTH_PREFIX_BYTES;
+  keyOffsetInBuffer(ref: KeyRef): number {
+    return allocationOffsetOf(ref) + LENGTH_PREFIX_BYTES;
   }
 
   lengthOf(ref: KeyRef): number {
-    return this.bufferOf(ref).readUInt32LE(cellOffset(ref));
+    return this.bufferOf(ref).readUInt32LE(allocationOffsetOf(ref));
   }
 
   copy(ref: KeyRef, target: Buffer, at: number): void {
     const source = this.bufferOf(ref);
-    copyKey(source, this.startOf(ref), source.readUInt32LE(cellOffset(ref)), target, at);
+    copyKey(source, this.keyOffsetInBuffer(ref), source.readUInt32LE(allocationOffsetOf(ref)), target, at);
   }
 
   /** Prefetches a short key into the CPU cache. The result only keeps the read from being optimized away. */
-  prefetch(ref: KeyRef): number {
+  readToWarmCpuCache(ref: KeyRef): number {
     const buffer = this.bufferOf(ref);
     return (
-      (buffer[cellOffset(ref)] as number) ^
-      (buffer[Math.min(buffer.length - 1, cellOffset(ref) + 47)] as number)
+      (buffer[allocationOffsetOf(ref)] as number) ^
+      (buffer[Math.min(buffer.length - 1, allocationOffsetOf(ref) + 47)] as number)
     );
   }
 
   keyString(ref: KeyRef): ByteString {
-    const start = this.startOf(ref);
+    const start = this.keyOffsetInBuffer(ref);
     return this.bufferOf(ref).toString("latin1", start, start + this.lengthOf(ref));
   }
 
@@ -106,11 +106,11 @@ export class KeyTable {
    */
   compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
-    const start = cellOffset(ref) + LENGTH_PREFIX_BYTES;
+    const start = allocationOffsetOf(ref) + LENGTH_PREFIX_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_PREFIX_BYTES);
     const shorter = Math.min(length, key.length);
     const first =
-      shorter - known < 2 * THRESHOLDS.keyRunBytes
+      shorter - known < 2 * ALGORITHM_THRESHOLDS.keyRunBytes
         ? known
         : skipCommonPrefix(buffer, start, key, known, shorter);
     // Use `~at` instead of `-at - 1`. `-at` can be -0, which forces the JIT compiler to use doubles and makes a search
@@ -129,16 +129,17 @@ export class KeyTable {
 
   #allocate(size: number): KeyRef {
     this.#usedBytes += size;
-    if (size > MAX_CELL_BYTES) return (this.#addBuffer(size) << CELL_OFFSET_BITS) >>> 0;
+    if (size > MAX_SHARED_ALLOCATION_BYTES) return (this.#addBuffer(size) << KEY_REF_OFFSET_BITS) >>> 0;
     const free = this.#freeListsBySize.get(size) ?? 0;
     if (free !== 0) {
       this.#freeListsBySize.set(size, this.lengthOf(free));
       return free;
     }
-    if (this.#nextCellOffset + size > BUFFER_BYTES)
-      [this.#currentBufferNumber, this.#nextCellOffset] = [this.#addBuffer(BUFFER_BYTES), 0];
-    const ref = ((this.#currentBufferNumber << CELL_OFFSET_BITS) | (this.#nextCellOffset >>> 3)) >>> 0;
-    this.#nextCellOffset += size;
+    if (this.#nextAllocationOffset + size > SHARED_KEY_BUFFER_BYTES)
+      [this.#currentBufferNumber, this.#nextAllocationOffset] = [this.#addBuffer(SHARED_KEY_BUFFER_BYTES), 0];
+    const ref =
+      ((this.#currentBufferNumber << KEY_REF_OFFSET_BITS) | (this.#nextAllocationOffset >>> 3)) >>> 0;
+    this.#nextAllocationOffset += size;
     return ref;
   }
 
@@ -170,7 +171,7 @@ function skipCommonPrefix(
   length: number,
 ): number {
   let at = known;
-  for (let run = THRESHOLDS.keyRunBytes; run >= THRESHOLDS.keyRunBytes && at < length;) {
+  for (let run = ALGORITHM_THRESHOLDS.keyRunBytes; run >= ALGORITHM_THRESHOLDS.keyRunBytes && at < length;) {
     const end = Math.min(length, at + run);
     const isShared = buffer.toString("latin1", start + at, start + end) === key.slice(at, end);
     run = isShared ? 2 * run : (end - at) >> 2;
@@ -179,12 +180,12 @@ function skipCommonPrefix(
   return at;
 }
 
-function cellOffset(ref: KeyRef): number {
-  return (ref & CELL_OFFSET_MASK) << 3;
+function allocationOffsetOf(ref: KeyRef): number {
+  return (ref & KEY_REF_OFFSET_MASK) << 3;
 }
 
 /** Returns the cell size for a key. Large cells use coarser size classes, so that freed ones are more often reused. */
-function cellBytes(keyBytes: number): number {
+function bytesToAllocateForKey(keyBytes: number): number {
   const bytes = LENGTH_PREFIX_BYTES + keyBytes;
   const unit = bytes <= 256 ? 8 : 1 << (29 - Math.clz32(bytes));
   return Math.ceil(bytes / unit) * unit;

@@ -5,10 +5,10 @@ import type { Revision } from "../key-version.ts";
  * How urgently a reader must release its pin. "near": the store is close to a size limit. "reached": the store is at
  * the limit, and would refuse writes.
  */
-export type StoreLimitPressure = "near" | "reached";
+export type StoreSizeLimitPressure = "near" | "reached";
 
 /** Asks the holder of a pin to release it. */
-export type PinEvictionHandler = (pressure: StoreLimitPressure) => void;
+export type PinEvictionHandler = (pressure: StoreSizeLimitPressure) => void;
 
 interface Pin {
   readonly revision: Revision;
@@ -42,7 +42,7 @@ export class Pins {
    */
   add(revision: Revision, onEvict: PinEvictionHandler | null = null): () => void {
     assert(!this.#isStoreReplaced || this.size > 0, "a replaced store is pinned before its files are closed");
-    const pin = { revision, onEvict: onEvict };
+    const pin = { revision, onEvict };
     this.#pins.add(pin);
     if (this.#pinsAtOldestRevision > 0) this.#trackOldest(revision);
     return () => {
@@ -52,7 +52,7 @@ export class Pins {
   }
 
   /** Asks the holders of pins older than `revision` to release them. Returns how many did. */
-  evictBefore(revision: Revision, pressure: StoreLimitPressure): number {
+  evictBefore(revision: Revision, pressure: StoreSizeLimitPressure): number {
     const { size } = this;
     for (const pin of this.#pins) if (pin.revision < revision) pin.onEvict?.(pressure);
     return size - this.size;

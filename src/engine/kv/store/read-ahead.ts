@@ -5,16 +5,16 @@
  */
 import { crc32 } from "node:zlib";
 import { isCorruptionError } from "../../../base/errors.ts";
-import type { Spool } from "./spool.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import type { BufferedAppendFile } from "./spool.ts";
+import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 /** The size of a cache block, as a fraction of the store's `chunkBytes` setting. The default setting gives 64 KiB blocks. */
-const BLOCK_TO_CHUNK_RATIO = 1 / 4;
+const CACHE_BLOCK_TO_WRITE_CHUNK_RATIO = 1 / 4;
 /**
  * Values longer than this fraction of a block bypass the cache. Adjacent blocks overlap by the same fraction, so every
  * shorter value lies entirely within one block.
  */
-const MAX_VALUE_TO_BLOCK_RATIO = 1 / 4;
+const MAX_CACHEABLE_FRACTION_OF_BLOCK = 1 / 4;
 /** How many recent cache misses are remembered. */
 const MAX_RECENT_MISSES = 16;
 /** Offsets have 32 bits, so `handle * SEGMENT_ADDRESS_SPACE + offset` identifies a block across all segments. */
@@ -32,8 +32,8 @@ export class ReadAhead {
   /** The cached blocks by block number, oldest first. */
   readonly #blocks = new Map<number, Block>();
   /** A ring buffer of the block numbers of recent misses. */
-  readonly #recentlyMissedBlocks = new Float64Array(MAX_RECENT_MISSES).fill(-1);
-  #nextMissSlot = 0;
+  readonly #blocksOfRecentCacheMisses = new Float64Array(MAX_RECENT_MISSES).fill(-1);
+  #nextIndexInRecentMisses = 0;
 
   /**
    * Copies a value through the cache into `target`. `handle` identifies the value's segment. Returns false if the
@@ -42,7 +42,7 @@ export class ReadAhead {
    */
   read(
     handle: number,
-    values: Spool,
+    values: BufferedAppendFile,
     target: Buffer,
     at: number,
     length: number,
@@ -50,14 +50,14 @@ export class ReadAhead {
     checksum: number,
     chunkBytes: number,
   ): boolean {
-    const blockBytes = Math.ceil(chunkBytes * BLOCK_TO_CHUNK_RATIO);
-    const maxValueBytes = Math.floor(blockBytes * MAX_VALUE_TO_BLOCK_RATIO);
+    const blockBytes = Math.ceil(chunkBytes * CACHE_BLOCK_TO_WRITE_CHUNK_RATIO);
+    const maxValueBytes = Math.floor(blockBytes * MAX_CACHEABLE_FRACTION_OF_BLOCK);
     if (length === 0 || length > maxValueBytes || offset + length > values.writtenBytes) return false;
     const start = offset % blockBytes;
     const number = handle * SEGMENT_ADDRESS_SPACE + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
-      if (!this.#detectRepeatedMiss(number)) return false;
+      if (!this.#recordCacheMissAndCheckRepeat(number)) return false;
       block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
     } else block.wasRecentlyHit = true;
@@ -70,10 +70,10 @@ export class ReadAhead {
     return true;
   }
 
-  #detectRepeatedMiss(number: number): boolean {
-    if (this.#recentlyMissedBlocks.includes(number)) return true;
-    this.#recentlyMissedBlocks[this.#nextMissSlot] = number;
-    this.#nextMissSlot = (this.#nextMissSlot + 1) % MAX_RECENT_MISSES;
+  #recordCacheMissAndCheckRepeat(number: number): boolean {
+    if (this.#blocksOfRecentCacheMisses.includes(number)) return true;
+    this.#blocksOfRecentCacheMisses[this.#nextIndexInRecentMisses] = number;
+    this.#nextIndexInRecentMisses = (this.#nextIndexInRecentMisses + 1) % MAX_RECENT_MISSES;
     return false;
   }
 
@@ -81,9 +81,9 @@ export class ReadAhead {
    * Loads a block into the cache. Returns null if the cache is full and its oldest block was used recently, or if the
    * read fails. The caller then reads its value directly.
    */
-  #load(number: number, values: Spool, offset: number, maxBytes: number): Block | null {
+  #load(number: number, values: BufferedAppendFile, offset: number, maxBytes: number): Block | null {
     const length = Math.min(maxBytes, values.writtenBytes - offset);
-    const isFull = this.#blocks.size === THRESHOLDS.readAheadBlocks && !this.#blocks.has(number);
+    const isFull = this.#blocks.size === ALGORITHM_THRESHOLDS.readAheadBlocks && !this.#blocks.has(number);
     const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;
     const oldest = this.#blocks.get(dropped);
     this.#blocks.delete(dropped);

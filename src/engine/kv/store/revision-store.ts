@@ -18,7 +18,7 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
-import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
+import type { KeyVersion, KeyVersionWithValue, Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
 import { WorkBudget, type Steps } from "../steps.ts";
 import { KeyDeleter } from "./writing/deletions.ts";
@@ -30,31 +30,31 @@ import type { PinEvictionHandler } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { Stamps } from "./stamps.ts";
 import { StoreOperationCounts } from "./store-counts.ts";
-import { changesOf, countKeysAt, visitKeysAt, type QueriedStore } from "./store-queries.ts";
-import type { StoreReader, StoreUsage, NumericVersionField } from "./store-reader.ts";
+import { changeNumbersInKeyRange, countKeysAt, visitKeysAt, type QueryableStore } from "./store-queries.ts";
+import type { StoreReader, StoreUsage, NumericFieldOfKeyVersion } from "./store-reader.ts";
 import { StoredVersion } from "./stored-version.ts";
 import {
-  CREATE_REVISION_FIELD,
-  PREVIOUS_ID_FIELD,
-  KEY_REF_FIELD,
-  VALUE_LENGTH_FIELD,
-  MOD_REVISION_FIELD,
+  CREATE_REVISION_COLUMN,
+  PREVIOUS_VERSION_ID_COLUMN,
+  KEY_REF_COLUMN,
+  VALUE_LENGTH_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
-  VALUE_OFFSET_FIELD,
+  VALUE_OFFSET_COLUMN,
   ROW_BYTES,
-  SEGMENT_HANDLE_FIELD,
-  KEY_VERSION_FIELD,
+  SEGMENT_HANDLE_COLUMN,
+  VERSION_COUNTER_COLUMN,
   VersionTable,
   type VersionId,
 } from "./version-table.ts";
 import { VersionView } from "./version-view.ts";
-import { Reclaimer } from "./writing/reclaimer.ts";
+import { SpaceReclaimer } from "./writing/reclaimer.ts";
 import { StoreWriter } from "./writing/store-writer.ts";
-import { StagedParts } from "../standby/staged-parts.ts";
+import { StagedStandbyChunks } from "../standby/staged-parts.ts";
 
 export const FULL_KEY_RANGE: KeyRange = { start: "", end: null };
 
-export class RevisionStore implements StoreReader, QueriedStore {
+export class RevisionStore implements StoreReader, QueryableStore {
   readonly leases = new Leases();
   readonly keys = new KeyTable();
   readonly versions = new VersionTable();
@@ -62,10 +62,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new ChangeHistory(this);
   readonly stamps = new Stamps(this);
-  readonly staged = new StagedParts(this);
+  readonly staged = new StagedStandbyChunks(this);
   readonly keyDeleter = new KeyDeleter(this);
-  readonly reclaimer: Reclaimer = new Reclaimer(this, this.keyDeleter);
-  readonly writer: StoreWriter = new StoreWriter(this, this.keyDeleter, this.reclaimer);
+  readonly spaceReclaimer: SpaceReclaimer = new SpaceReclaimer(this, this.keyDeleter);
+  readonly writer: StoreWriter = new StoreWriter(this, this.keyDeleter, this.spaceReclaimer);
   readonly #skipPointers = new SkipPointers(this.versions);
   counts = new StoreOperationCounts();
   onResize: StoreReader["onResize"] = null;
@@ -80,8 +80,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   /** The revision of the oldest change in the history. */
-  get historyStart(): Revision {
-    return this.history.revisionAtOffset(0) ?? this.writer.revision + 1;
+  get oldestChangeRevision(): Revision {
+    return this.history.revisionOfNthOldestChange(0) ?? this.writer.revision + 1;
   }
 
   /** The number of keys. */
@@ -107,7 +107,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
       fileBytes: segments.totalBytes,
       memoryBytes,
       pins: segments.pins.size,
-      isFreeing: this.reclaimer.hasVersionsToFree,
+      isFreeing: this.spaceReclaimer.hasVersionsToFree,
     };
   }
 
@@ -119,17 +119,17 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return new WorkBudget(this.stepKeys, this.segments.tuning.nowMs);
   }
 
-  get(key: ByteString): LiveVersion | null {
+  get(key: ByteString): KeyVersionWithValue | null {
     return this.getAtRevision(key, this.writer.revision);
   }
 
-  getAtRevision(key: ByteString, revision: Revision): LiveVersion | null {
+  getAtRevision(key: ByteString, revision: Revision): KeyVersionWithValue | null {
     const id = this.versionIdAt(key, revision);
-    return id === null ? null : this.liveVersion(id, key);
+    return id === null ? null : this.versionWithValue(id, key);
   }
 
   versionIdAt(key: ByteString, revision: Revision): VersionId | null {
-    const id = this.liveVersionIdAt(this.index.latest(key), revision);
+    const id = this.idOfVersionWithValueAt(this.index.latestVersionIdOfKey(key), revision);
     return id === NO_VERSION ? null : id;
   }
 
@@ -137,13 +137,13 @@ export class RevisionStore implements StoreReader, QueriedStore {
    * Returns a key's version at `revision`, or NO_VERSION if the key did not exist then. `latest` is the key's newest
    * version. The data of `revision` must not have been freed.
    */
-  liveVersionIdAt(latest: VersionId, revision: Revision): VersionId {
+  idOfVersionWithValueAt(latest: VersionId, revision: Revision): VersionId {
     const id = this.newestVersionIdAt(latest, revision) ?? NO_VERSION;
-    return this.versions.isLive(id) ? id : NO_VERSION;
+    return this.versions.versionHasValue(id) ? id : NO_VERSION;
   }
 
   newestVersionIdAt(latest: VersionId, revision: Revision): VersionId | null {
-    const isNewer = latest !== NO_VERSION && this.versions.getFloat64(latest, MOD_REVISION_FIELD) > revision;
+    const isNewer = latest !== NO_VERSION && this.versions.getFloat64(latest, MOD_REVISION_COLUMN) > revision;
     const id = isNewer ? this.#skipPointers.findVersionAt(latest, revision) : latest;
     return id === NO_VERSION ? null : id;
   }
@@ -152,23 +152,23 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return new StoredVersion(this, id);
   }
 
-  newView(): VersionView {
+  newKeyVersionView(): VersionView {
     return new VersionView(this);
   }
 
-  liveVersion(id: VersionId, key?: ByteString): LiveVersion {
-    return new StoredVersion(this, id, key) as LiveVersion;
+  versionWithValue(id: VersionId, key?: ByteString): KeyVersionWithValue {
+    return new StoredVersion(this, id, key) as KeyVersionWithValue;
   }
 
-  diskOrderKey(id: VersionId): number {
+  diskLocationSortKey(id: VersionId): number {
     return (
-      this.versions.get(id, SEGMENT_HANDLE_FIELD) * 2 ** 16 +
-      (this.versions.get(id, VALUE_OFFSET_FIELD) >>> 16)
+      this.versions.get(id, SEGMENT_HANDLE_COLUMN) * 2 ** 16 +
+      (this.versions.get(id, VALUE_OFFSET_COLUMN) >>> 16)
     );
   }
 
   readValue(id: VersionId, target: Buffer): void {
-    this.segments.readCached(id, target, 0);
+    this.segments.readThroughCache(id, target, 0);
   }
 
   throwIfDamaged(id: VersionId): void {
@@ -176,11 +176,11 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   keyOf(id: VersionId): ByteString {
-    return this.keys.keyString(this.versions.get(id, KEY_REF_FIELD));
+    return this.keys.keyString(this.versions.get(id, KEY_REF_COLUMN));
   }
 
   previousVersionId(id: VersionId): VersionId | null {
-    const former = this.versions.get(id, PREVIOUS_ID_FIELD);
+    const former = this.versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
     return former === NO_VERSION ? null : former;
   }
 
@@ -194,17 +194,17 @@ export class RevisionStore implements StoreReader, QueriedStore {
     this.index.visit(range, Infinity, false, visit);
   }
 
-  numericField(id: VersionId, field: NumericVersionField): number {
+  numericField(id: VersionId, field: NumericFieldOfKeyVersion): number {
     const { keys, versions } = this;
-    if (field === "valueLength") return versions.get(id, VALUE_LENGTH_FIELD);
-    if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY_REF_FIELD));
+    if (field === "valueLength") return versions.get(id, VALUE_LENGTH_COLUMN);
+    if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY_REF_COLUMN));
     return versions.getFloat64(
       id,
       field === "modRevision"
-        ? MOD_REVISION_FIELD
+        ? MOD_REVISION_COLUMN
         : field === "createRevision"
-          ? CREATE_REVISION_FIELD
-          : KEY_VERSION_FIELD,
+          ? CREATE_REVISION_COLUMN
+          : VERSION_COUNTER_COLUMN,
     );
   }
 
@@ -226,16 +226,16 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.index.count(range).live;
   }
 
-  changesOf(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null> {
-    return changesOf(this, range, since, pace);
+  changeNumbersInKeyRange(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null> {
+    return changeNumbersInKeyRange(this, range, since, pace);
   }
 
-  *versionsAt(range: KeyRange, revision: Revision): Generator<LiveVersion | null, void, undefined> {
+  *versionsAt(range: KeyRange, revision: Revision): Generator<KeyVersionWithValue | null, void, undefined> {
     for (let rest: KeyRange | null = range; rest !== null;) {
-      const found: (LiveVersion | null)[] = [];
+      const found: (KeyVersionWithValue | null)[] = [];
       rest = this.index.visit(rest, 256, false, (latest) => {
-        const id = this.liveVersionIdAt(latest, revision);
-        return found.push(id === NO_VERSION ? null : this.liveVersion(id)) > 0;
+        const id = this.idOfVersionWithValueAt(latest, revision);
+        return found.push(id === NO_VERSION ? null : this.versionWithValue(id)) > 0;
       });
       yield* found;
     }
@@ -252,8 +252,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   /** Sets the current and the compacted revision, as the last step of loading a store. */
-  restoreRevisions(revision: Revision, compactedRevision: Revision): void {
-    this.writer.commitRestored(revision);
+  setRevisionsAfterLoad(revision: Revision, compactedRevision: Revision): void {
+    this.writer.commitLoadedVersions(revision);
     this.#compactedRevision = compactedRevision;
   }
 }

@@ -1,31 +1,31 @@
 import type { Revision } from "../key-version.ts";
 import type { KeyIndexBuilder } from "./index/unsorted-keys.ts";
 import type { RevisionStore } from "./revision-store.ts";
-import { isStampRecord } from "./stamps.ts";
+import { holdsRevisionStampBlock } from "./stamps.ts";
 import {
   readKeyLength,
   readRecordHeader,
   RECORD_HEADER_BYTES,
-  ValueSegment,
+  KeyValueSegment,
   type KeyRecordHeader,
   type SegmentInfo,
 } from "./value-segment.ts";
 import {
-  CHECKSUM_FIELD,
-  PREVIOUS_ID_FIELD,
-  VALUE_LENGTH_FIELD,
-  MOD_REVISION_FIELD,
+  CHECKSUM_COLUMN,
+  PREVIOUS_VERSION_ID_COLUMN,
+  VALUE_LENGTH_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
   type VersionId,
 } from "./version-table.ts";
 import { isNonNegativeInteger } from "../state/sections.ts";
-import { isStagedRecord } from "../standby/staged-parts.ts";
+import { isStagedStandbyChunk } from "../standby/staged-parts.ts";
 
 /** The description of a store's segments in a checkpoint. */
 export interface SegmentList {
   /** The segments in loading order. Those with versions from before `historyStart` come first. */
   readonly segments: readonly SegmentInfo[];
-  readonly historyStart: Revision;
+  readonly oldestChangeRevision: Revision;
 }
 
 /**
@@ -33,10 +33,10 @@ export interface SegmentList {
  * leases and all earlier segments.
  */
 export class SegmentLoader {
-  readonly segment: ValueSegment;
+  readonly segment: KeyValueSegment;
   readonly #store: RevisionStore;
   readonly #info: SegmentInfo;
-  readonly #historyStart: Revision;
+  readonly #oldestChangeRevision: Revision;
   readonly #segmentHandle: number;
   readonly #indexBuilder: KeyIndexBuilder | null;
   #valueOffset = 0;
@@ -51,9 +51,9 @@ export class SegmentLoader {
     this.#indexBuilder = unsorted;
     this.#store = store;
     this.#info = info;
-    this.#historyStart = historyStart;
-    this.segment = new ValueSegment(info.predatesHistory, info);
-    this.#segmentHandle = store.segments.adopt(this.segment);
+    this.#oldestChangeRevision = historyStart;
+    this.segment = new KeyValueSegment(info.predatesRetainedHistory, info);
+    this.#segmentHandle = store.segments.registerSegment(this.segment);
   }
 
   get isComplete(): boolean {
@@ -63,9 +63,9 @@ export class SegmentLoader {
   }
 
   /** Loads the complete records in the next chunk of the keys file. Returns the bytes consumed, or null for an invalid record. */
-  loadRecords(bytes: Buffer): number | null {
+  loadRecordsAndCountBytes(bytes: Buffer): number | null {
     const { segment } = this;
-    const { deadBitmap, recordCount } = this.#info;
+    const { deadRecordBitmap, recordCount } = this.#info;
     const hashes = this.#hashAndPrefetchKeys(bytes);
     let at = 0;
     for (let count = 0; at + RECORD_HEADER_BYTES <= bytes.length; count++) {
@@ -74,10 +74,11 @@ export class SegmentLoader {
       if (end > bytes.length) break;
       const record = segment.recordCount;
       if (record === recordCount) return null;
-      if (((deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
+      if (((deadRecordBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
         segment.markDead(segment.addRecord(NO_VERSION, 0), 0);
-      else if (!this.#restoreRecord(bytes, end, head, hashes[count] ?? 0)) return null;
-      if (!segment.predatesHistory) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
+      else if (!this.#tryLoadRecord(bytes, end, head, hashes[count] ?? 0)) return null;
+      if (!segment.predatesRetainedHistory)
+        segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
       this.#valueOffset += head.valueLength;
       at = end;
     }
@@ -97,12 +98,12 @@ export class SegmentLoader {
       at = start + readKeyLength(bytes, at);
       if (at <= bytes.length) hashes.push(unsorted.hashOf(bytes, start, at));
     }
-    unsorted.prefetch(hashes);
+    unsorted.prefetchHashTableSlots(hashes);
     return hashes;
   }
 
   /** Restores the record whose key ends at offset `end`. Returns false if it is invalid. */
-  #restoreRecord(bytes: Buffer, end: number, head: KeyRecordHeader, hash: number): boolean {
+  #tryLoadRecord(bytes: Buffer, end: number, head: KeyRecordHeader, hash: number): boolean {
     const store = this.#store;
     const { versions, history } = store;
     const { modRevision, createRevision, version } = head;
@@ -113,19 +114,22 @@ export class SegmentLoader {
     )
       return false;
     if (modRevision === 0 || modRevision > store.revision) return false;
-    if (head.keyLength === 0 && (isStampRecord(head) || isStagedRecord(head))) {
-      const id = isStampRecord(head)
-        ? store.stamps.restoreRecord(modRevision)
-        : store.staged.restoreRecord(version);
+    if (head.keyLength === 0 && (holdsRevisionStampBlock(head) || isStagedStandbyChunk(head))) {
+      const id = holdsRevisionStampBlock(head)
+        ? store.stamps.registerBlockFromSegment(modRevision)
+        : store.staged.registerChunkFromSegment(version);
       if (id !== null) this.#setValueLocation(id, head);
       return id !== null;
     }
-    const isChange = modRevision >= this.#historyStart;
-    if (isChange ? this.segment.predatesHistory : history.length > 0) return false;
+    const isChange = modRevision >= this.#oldestChangeRevision;
+    if (isChange ? this.segment.predatesRetainedHistory : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), PREVIOUS_ID_FIELD);
+    const former = versions.get(
+      this.#addVersion(bytes, end, head, hash, isChange),
+      PREVIOUS_VERSION_ID_COLUMN,
+    );
     return (
-      former === NO_VERSION || (isChange && versions.getFloat64(former, MOD_REVISION_FIELD) <= modRevision)
+      former === NO_VERSION || (isChange && versions.getFloat64(former, MOD_REVISION_COLUMN) <= modRevision)
     );
   }
 
@@ -134,12 +138,17 @@ export class SegmentLoader {
     const start = end - head.keyLength;
     const locate = (id: VersionId): void => this.#setValueLocation(id, head);
     if (unsorted === null)
-      return this.#store.writer.restoreVersion(bytes.toString("latin1", start, end), head, locate, isChange);
-    const { latestVersionIds, keyRefs } = unsorted;
+      return this.#store.writer.addLoadedVersion(
+        bytes.toString("latin1", start, end),
+        head,
+        locate,
+        isChange,
+      );
+    const { latestVersionIds, keyRefsByKeyId } = unsorted;
     const key = unsorted.internKey(bytes, start, end, hash);
-    return (latestVersionIds[key] = this.#store.writer.restoreUnindexed(
+    return (latestVersionIds[key] = this.#store.writer.addLoadedVersionWithoutIndexing(
       latestVersionIds[key] as VersionId,
-      keyRefs[key] as number,
+      keyRefsByKeyId[key] as number,
       head,
       locate,
       isChange,
@@ -148,8 +157,8 @@ export class SegmentLoader {
 
   #setValueLocation(id: VersionId, head: KeyRecordHeader): void {
     const { versions, segments } = this.#store;
-    versions.set(id, VALUE_LENGTH_FIELD, head.valueLength);
-    versions.set(id, CHECKSUM_FIELD, head.valueChecksum | 0);
-    segments.setLocation(id, this.segment, this.#segmentHandle, this.#valueOffset);
+    versions.set(id, VALUE_LENGTH_COLUMN, head.valueLength);
+    versions.set(id, CHECKSUM_COLUMN, head.valueChecksum | 0);
+    segments.assignVersionToSegment(id, this.segment, this.#segmentHandle, this.#valueOffset);
   }
 }

@@ -1,45 +1,50 @@
 /** Manages a store's segments: appends records, and garbage-collects segments by moving live records out. */
 import { crc32 } from "node:zlib";
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { writeByteString, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
 import { isCorruptionError } from "../../../base/errors.ts";
 import { WorkBudget } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
-import { DamagedValue, DamagedValues, type ValueIdentity, UnreadableValueError } from "../damaged-values.ts";
+import { DamagedValueError, DamagedValues, type ValueIdentity, ValueReadIoError } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
-import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
-import { RECORD_HEADER_BYTES, ValueSegment, writeRecordHeader, type SegmentDamage } from "./value-segment.ts";
+import { DEFAULT_STORE_TUNING, type StoreTuning } from "./tuning.ts";
 import {
-  CHECKSUM_FIELD,
-  CREATE_REVISION_FIELD,
-  KEY_REF_FIELD,
-  VALUE_LENGTH_FIELD,
-  MOD_REVISION_FIELD,
+  RECORD_HEADER_BYTES,
+  KeyValueSegment,
+  writeRecordHeader,
+  type SegmentDamage,
+} from "./value-segment.ts";
+import {
+  CHECKSUM_COLUMN,
+  CREATE_REVISION_COLUMN,
+  KEY_REF_COLUMN,
+  VALUE_LENGTH_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
-  VALUE_OFFSET_FIELD,
-  RECORD_NUMBER_FIELD,
-  SEGMENT_HANDLE_FIELD,
-  KEY_VERSION_FIELD,
+  VALUE_OFFSET_COLUMN,
+  RECORD_NUMBER_COLUMN,
+  SEGMENT_HANDLE_COLUMN,
+  VERSION_COUNTER_COLUMN,
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
-import { chooseVictim, type GcVictim } from "./victim-choice.ts";
+import { chooseSegmentForGc, type GcVictim } from "./victim-choice.ts";
 
 /** Segments are capped because offsets have 32 bits, and a changed segment is sent to a follower in full. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
 /** Values of at least this fraction of `chunkBytes` are written straight from their log entry, without a copy. */
-const MIN_ZERO_COPY_CHUNK_FRACTION = 1 / 8;
+const MIN_ZERO_COPY_SIZE_IN_CHUNKS = 1 / 8;
 
 /** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
-const MAX_SCAN_RECORDS = 512;
-const MAX_SCAN_BYTES = 2 * 1024 * 1024;
+const MAX_RECORDS_PER_DAMAGE_SCAN = 512;
+const MAX_BYTES_PER_DAMAGE_SCAN = 2 * 1024 * 1024;
 
 /** Filler bytes for a value that no member has. They fail the original value's checksum, so they are never served. */
-export interface LostValue extends ByteRange {
-  readonly lost: DamagedValue;
+export interface FillerForLostValue extends ByteRange {
+  readonly lost: DamagedValueError;
 }
 
 export class SegmentSet {
@@ -47,28 +52,28 @@ export class SegmentSet {
   readonly damagedValues = new DamagedValues();
   /** Called when garbage collection has rewritten a damaged segment. */
   onRepaired: ((damage: SegmentDamage, values: number) => void) | null = null;
-  tuning: StoreTuning = DEFAULT_TUNING;
+  tuning: StoreTuning = DEFAULT_STORE_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   readonly #readAhead = new ReadAhead();
   /** All segments by handle. Those that hold the change history are in revision order. */
-  #segments = new Map<number, ValueSegment>();
-  #nextHandle = 0;
+  #segments = new Map<number, KeyValueSegment>();
+  #nextSegmentHandle = 0;
   /** The segments being appended to: one for new changes, and one for versions older than the history. */
-  #activeHistoryHandle = -1;
-  #activePreHistoryHandle = -1;
+  #activeSegmentForNewChanges = -1;
+  #activeSegmentForOldVersions = -1;
   #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
-  #retiredSegments: ValueSegment[] = [];
+  #segmentsAwaitingClose: KeyValueSegment[] = [];
   /** The version at which `#scanForDamage` last started. Prevents scanning the same records again. */
-  #damageScanStart: VersionId = NO_VERSION;
+  #firstVersionOfLastDamageScan: VersionId = NO_VERSION;
   #totalBytes = 0;
   #liveBytes = 0;
   #garbageCollectedBytes = 0;
   #hasUnwrittenBytes = false;
   #isStoreReplaced = false;
   /** The `historyStart` at which GC last found no work. Reset when a record is freed or a segment is sealed. */
-  #historyStartAtNoopGc: Revision | null = null;
+  #oldestRevisionWhenGcHadNoWork: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
@@ -89,19 +94,21 @@ export class SegmentSet {
   }
 
   /** Returns all segments: first those that predate the history, then the others in revision order. */
-  all(): readonly ValueSegment[] {
+  all(): readonly KeyValueSegment[] {
     return [...this.#segments.values()].toSorted(
-      (a, b) => Number(b.predatesHistory) - Number(a.predatesHistory),
+      (a, b) => Number(b.predatesRetainedHistory) - Number(a.predatesRetainedHistory),
     );
   }
 
   /** Whether there are buffered chunks to write to disk, or unused segment files to close. */
   get hasPendingIo(): boolean {
-    return this.#hasUnwrittenBytes || this.#retiredSegments.some((segment) => this.#isUnused(segment));
+    return (
+      this.#hasUnwrittenBytes || this.#segmentsAwaitingClose.some((segment) => this.#canBeClosed(segment))
+    );
   }
 
   /** Returns the segments with full write buffers. The caller must write them to disk, or call `recordWriteFailure`. */
-  takeUnwritten(): readonly ValueSegment[] {
+  claimSegmentsToFlush(): readonly KeyValueSegment[] {
     this.#hasUnwrittenBytes = false;
     if (this.#isStoreReplaced) return [];
     return [...this.#segments.values()].filter(
@@ -114,28 +121,30 @@ export class SegmentSet {
   }
 
   /** Removes and returns the discarded segments that no longer have readers, so their files can be closed. */
-  takeUnused(): readonly ValueSegment[] {
-    const unused = this.#retiredSegments.filter((segment) => this.#isUnused(segment));
-    this.#retiredSegments = this.#retiredSegments.filter((segment) => !this.#isUnused(segment));
+  takeClosableSegments(): readonly KeyValueSegment[] {
+    const unused = this.#segmentsAwaitingClose.filter((segment) => this.#canBeClosed(segment));
+    this.#segmentsAwaitingClose = this.#segmentsAwaitingClose.filter(
+      (segment) => !this.#canBeClosed(segment),
+    );
     return unused;
   }
 
-  /** Reads a value without the read-ahead cache. Throws DamagedValue. */
+  /** Reads a value without the read-ahead cache. Throws DamagedValueError. */
   readValue(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const segment = this.#segmentOf(id);
-    const { unrepaired, unwrittenIntactCopies } = this.damagedValues;
-    if (unrepaired.size + unwrittenIntactCopies.size > 0) {
+    const { unrepaired, repairedValuesAwaitingWrite } = this.damagedValues;
+    if (unrepaired.size + repairedValuesAwaitingWrite.size > 0) {
       this.throwIfDamaged(id);
-      if (unwrittenIntactCopies.get(id)?.copy(target, at) !== undefined) return;
+      if (repairedValuesAwaitingWrite.get(id)?.copy(target, at) !== undefined) return;
     }
     try {
       segment.readValue(
         target,
         at,
-        versions.get(id, VALUE_LENGTH_FIELD),
-        versions.get(id, VALUE_OFFSET_FIELD),
-        versions.get(id, CHECKSUM_FIELD),
+        versions.get(id, VALUE_LENGTH_COLUMN),
+        versions.get(id, VALUE_OFFSET_COLUMN),
+        versions.get(id, CHECKSUM_COLUMN),
       );
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
@@ -144,13 +153,13 @@ export class SegmentSet {
     }
   }
 
-  /** Verifies every live value by reading it, without yielding. Throws DamagedValue. */
+  /** Verifies every live value by reading it, without yielding. Throws DamagedValueError. */
   verifyAllValues(): void {
     for (const segment of this.#segments.values()) {
       for (let record = 0; record < segment.recordCount; record++) {
         const id = segment.versionIdAt(record);
         if (id !== NO_VERSION)
-          this.readCached(id, Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_FIELD)), 0);
+          this.readThroughCache(id, Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_COLUMN)), 0);
       }
     }
   }
@@ -161,7 +170,7 @@ export class SegmentSet {
   }
 
   /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
-  repairValue(damaged: DamagedValue, bytes: Uint8Array): void {
+  repairValue(damaged: DamagedValueError, bytes: Uint8Array): void {
     if (this.damagedValues.acceptIntactCopy(damaged, bytes))
       this.#segmentOf(damaged.versionId).markDamaged(damaged.message);
   }
@@ -170,26 +179,26 @@ export class SegmentSet {
     return this.#segments.values().some(({ damage }) => damage !== null);
   }
 
-  /** Reads a value through the read-ahead cache, for callers that read many. Throws DamagedValue. */
-  readCached(id: VersionId, target: Buffer, at: number): void {
+  /** Reads a value through the read-ahead cache, for callers that read many. Throws DamagedValueError. */
+  readThroughCache(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const { values } = this.#segmentOf(id);
-    const handle = versions.get(id, SEGMENT_HANDLE_FIELD);
-    const length = versions.get(id, VALUE_LENGTH_FIELD);
-    const offset = versions.get(id, VALUE_OFFSET_FIELD);
-    const checksum = versions.get(id, CHECKSUM_FIELD);
+    const handle = versions.get(id, SEGMENT_HANDLE_COLUMN);
+    const length = versions.get(id, VALUE_LENGTH_COLUMN);
+    const offset = versions.get(id, VALUE_OFFSET_COLUMN);
+    const checksum = versions.get(id, CHECKSUM_COLUMN);
     if (!this.#readAhead.read(handle, values, target, at, length, offset, checksum, this.tuning.chunkBytes))
       this.readValue(id, target, at);
   }
 
   /** Appends a version that is already in the version table. Do not modify `value` later: large ones are not copied. */
-  append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
-    const handle = this.#activeHandle(isBase);
+  append(id: VersionId, value: ByteString | ByteRange | FillerForLostValue, isBase: boolean): void {
+    const handle = this.#ensureActiveSegment(isBase);
     const segment = this.#segmentAt(handle);
     const { values } = segment;
     const offset = values.size;
     let checksum = 0;
-    if (typeof value !== "string" && value.length >= MIN_ZERO_COPY_CHUNK_FRACTION * this.tuning.chunkBytes) {
+    if (typeof value !== "string" && value.length >= MIN_ZERO_COPY_SIZE_IN_CHUNKS * this.tuning.chunkBytes) {
       const bytes = value.bytes.subarray(value.start, value.start + value.length);
       checksum = crc32(bytes);
       values.appendZeroCopy(bytes, checksum);
@@ -201,22 +210,25 @@ export class SegmentSet {
       checksum = crc32(lastChunkBuffer.subarray(at, at + value.length));
     }
     const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
-    this.#versions.set(id, VALUE_LENGTH_FIELD, value.length);
-    this.#versions.set(id, CHECKSUM_FIELD, (lost === null ? checksum : lost.identity.valueChecksum) | 0);
+    this.#versions.set(id, VALUE_LENGTH_COLUMN, value.length);
+    this.#versions.set(id, CHECKSUM_COLUMN, (lost === null ? checksum : lost.identity.valueChecksum) | 0);
     if (lost !== null) this.damagedValues.recordDamage(id, this.#valueIdentity(id), lost.message);
     this.#appendRecord(segment, handle, id, offset);
   }
 
   /** Reserves a segment at the current end of the history, for records that will be written later. Returns its handle. */
-  reserveSegment(): number {
-    this.seal(this.#activeHistoryHandle);
-    return this.adopt(new ValueSegment(false));
+  addSegmentForDeferredWrites(): number {
+    this.seal(this.#activeSegmentForNewChanges);
+    return this.registerSegment(new KeyValueSegment(false));
   }
 
   /** Calls `write` to append tombstones to segment `reserved`, or to the active one if null. Returns the handle used. */
-  appendTombstones(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
-    let handle = reserved ?? this.#activeHandle(false);
-    if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertBeside(reserved, 1);
+  appendTombstones(
+    reserved: number | null,
+    write: (segment: KeyValueSegment, handle: number) => void,
+  ): number {
+    let handle = reserved ?? this.#ensureActiveSegment(false);
+    if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertNewSegmentBeside(reserved, 1);
     const segment = this.#segmentAt(handle);
     const { byteLength } = segment;
     write(segment, handle);
@@ -228,44 +240,44 @@ export class SegmentSet {
   seal(handle: number): void {
     this.#segments.get(handle)?.seal();
     this.#hasUnwrittenBytes = true;
-    this.#historyStartAtNoopGc = null;
+    this.#oldestRevisionWhenGcHadNoWork = null;
   }
 
   /** Adds a segment whose files exist. Returns its handle. */
-  adopt(segment: ValueSegment): number {
+  registerSegment(segment: KeyValueSegment): number {
     segment.damageTracker = this.damagedValues;
     this.#totalBytes += segment.byteLength;
-    this.#segments.set(this.#nextHandle, segment);
-    return this.#nextHandle++;
+    this.#segments.set(this.#nextSegmentHandle, segment);
+    return this.#nextSegmentHandle++;
   }
 
   /** Registers a version as the next record of a segment, and saves that location in the version table. */
-  setLocation(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
-    const bytes = this.recordBytes(id);
-    this.#versions.set(id, SEGMENT_HANDLE_FIELD, handle);
-    this.#versions.set(id, VALUE_OFFSET_FIELD, offset);
-    this.#versions.set(id, RECORD_NUMBER_FIELD, segment.addRecord(id, bytes));
+  assignVersionToSegment(id: VersionId, segment: KeyValueSegment, handle: number, offset: number): void {
+    const bytes = this.recordSizeInBytes(id);
+    this.#versions.set(id, SEGMENT_HANDLE_COLUMN, handle);
+    this.#versions.set(id, VALUE_OFFSET_COLUMN, offset);
+    this.#versions.set(id, RECORD_NUMBER_COLUMN, segment.addRecord(id, bytes));
     this.#liveBytes += bytes;
   }
 
   markDead(id: VersionId): void {
-    if (this.damagedValues.unrepaired.size + this.damagedValues.unwrittenIntactCopies.size > 0)
+    if (this.damagedValues.unrepaired.size + this.damagedValues.repairedValuesAwaitingWrite.size > 0)
       this.damagedValues.forget(id);
     this.#markRecordDead(id);
   }
 
   #markRecordDead(id: VersionId): void {
-    const bytes = this.recordBytes(id);
-    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER_FIELD), bytes);
+    const bytes = this.recordSizeInBytes(id);
+    this.#segmentOf(id).markDead(this.#versions.get(id, RECORD_NUMBER_COLUMN), bytes);
     this.#liveBytes -= bytes;
-    this.#historyStartAtNoopGc = null;
+    this.#oldestRevisionWhenGcHadNoWork = null;
   }
 
-  recordBytes(id: VersionId): number {
+  recordSizeInBytes(id: VersionId): number {
     return (
       RECORD_HEADER_BYTES +
-      this.#keys.lengthOf(this.#versions.get(id, KEY_REF_FIELD)) +
-      this.#versions.get(id, VALUE_LENGTH_FIELD)
+      this.#keys.lengthOf(this.#versions.get(id, KEY_REF_COLUMN)) +
+      this.#versions.get(id, VALUE_LENGTH_COLUMN)
     );
   }
 
@@ -275,7 +287,7 @@ export class SegmentSet {
    * step.
    */
   collectGarbage(historyStart: Revision): boolean {
-    const victim = (this.#gcVictim ??= this.#chooseVictim(historyStart));
+    const victim = (this.#gcVictim ??= this.#chooseSegmentForGc(historyStart));
     if (victim === null) return false;
     const segment = this.#segmentAt(victim.segmentHandle);
     const { chunkBytes, stepKeys, nowMs } = this.tuning;
@@ -285,22 +297,22 @@ export class SegmentSet {
     while (segment.liveBytes > Math.max(0, endBytes) && victim.nextRecordToMove < endRecord) {
       const id = segment.versionIdAt(victim.nextRecordToMove++);
       if (id === NO_VERSION) continue;
-      const isChange = this.#versions.getFloat64(id, MOD_REVISION_FIELD) >= historyStart;
-      const value = this.#valueToMove(id, victim);
+      const isChange = this.#versions.getFloat64(id, MOD_REVISION_COLUMN) >= historyStart;
+      const value = this.#readValueForGc(id, victim);
       if (value === null) {
         this.#scanForDamage(segment, --victim.nextRecordToMove);
         // A file may stay unreadable indefinitely, so move on to the other segments.
-        if (this.damagedValues.unrepaired.get(id)?.copySearchState === "unreadable")
-          this.#endCollection(victim);
+        if (this.damagedValues.unrepaired.get(id)?.intactCopySearchState === "unreadable")
+          this.#finishGcOfSegment(victim);
         return false;
       }
       this.#moveVersion(id, value, isChange ? victim : null);
       if (pace.shouldYield()) break;
     }
     if (segment.liveBytes > 0) return true;
-    this.#endCollection(victim);
+    this.#finishGcOfSegment(victim);
     this.#segments.delete(victim.segmentHandle);
-    this.#retiredSegments.push(segment);
+    this.#segmentsAwaitingClose.push(segment);
     this.#totalBytes -= segment.byteLength;
     this.#garbageCollectedBytes += segment.byteLength;
     // Report at least one repair, even if the damage affected only dead records.
@@ -309,119 +321,133 @@ export class SegmentSet {
     return true;
   }
 
-  #endCollection({ replacementHandle }: GcVictim): void {
-    this.#segments.get(replacementHandle)?.seal();
-    this.#hasUnwrittenBytes ||= replacementHandle !== -1;
+  #finishGcOfSegment({ replacementSegmentHandle }: GcVictim): void {
+    this.#segments.get(replacementSegmentHandle)?.seal();
+    this.#hasUnwrittenBytes ||= replacementSegmentHandle !== -1;
     this.#gcVictim = null;
   }
 
   /** Retires all segments when another store replaces this one. Readers with pins can still finish. */
-  retireAll(): void {
-    this.#retiredSegments = this.#retiredSegments.concat([...this.#segments.values()]);
+  markAllForClosing(): void {
+    this.#segmentsAwaitingClose = this.#segmentsAwaitingClose.concat([...this.#segments.values()]);
     this.pins.markStoreReplaced();
     this.#isStoreReplaced = true;
     this.#hasUnwrittenBytes = false;
   }
 
-  get hasRetiredSegments(): boolean {
-    return this.#retiredSegments.length > 0;
+  get hasSegmentsAwaitingClose(): boolean {
+    return this.#segmentsAwaitingClose.length > 0;
   }
 
   /** Returns whether a retired segment can be closed. If the store was replaced, all pins must be released first. */
-  #isUnused(segment: ValueSegment): boolean {
+  #canBeClosed(segment: KeyValueSegment): boolean {
     return !segment.isKeptOpen && (!this.#isStoreReplaced || this.pins.size === 0);
   }
 
-  #segmentOf(id: VersionId): ValueSegment {
-    return this.#segmentAt(this.#versions.get(id, SEGMENT_HANDLE_FIELD));
+  #segmentOf(id: VersionId): KeyValueSegment {
+    return this.#segmentAt(this.#versions.get(id, SEGMENT_HANDLE_COLUMN));
   }
 
-  #segmentAt(handle: number): ValueSegment {
-    return defined(this.#segments.get(handle), "a handle in use has a segment");
+  #segmentAt(handle: number): KeyValueSegment {
+    return requireDefined(this.#segments.get(handle), "a handle in use has a segment");
   }
 
-  #chooseVictim(historyStart: Revision): GcVictim | null {
-    if (this.damagedValues.hasNewDamagedSegment) this.#historyStartAtNoopGc = null;
-    this.damagedValues.hasNewDamagedSegment = false;
-    if (this.#historyStartAtNoopGc === historyStart) return null;
+  #chooseSegmentForGc(historyStart: Revision): GcVictim | null {
+    if (this.damagedValues.hasSegmentDamageSinceGcCheck) this.#oldestRevisionWhenGcHadNoWork = null;
+    this.damagedValues.hasSegmentDamageSinceGcCheck = false;
+    if (this.#oldestRevisionWhenGcHadNoWork === historyStart) return null;
     const readable = new Map(this.#segments);
-    for (const { versionId, copySearchState } of this.damagedValues.unrepaired.values())
-      if (copySearchState === "unreadable")
-        readable.delete(this.#versions.get(versionId, SEGMENT_HANDLE_FIELD));
-    const victim = chooseVictim(readable, this.#liveBytes, historyStart, this.tuning);
+    for (const { versionId, intactCopySearchState } of this.damagedValues.unrepaired.values())
+      if (intactCopySearchState === "unreadable")
+        readable.delete(this.#versions.get(versionId, SEGMENT_HANDLE_COLUMN));
+    const victim = chooseSegmentForGc(readable, this.#liveBytes, historyStart, this.tuning);
     if (victim === undefined) {
-      this.#historyStartAtNoopGc = historyStart;
+      this.#oldestRevisionWhenGcHadNoWork = historyStart;
       return null;
     }
     victim[1].seal();
-    return { segmentHandle: victim[0], nextRecordToMove: 0, replacementHandle: -1, repairedValueCount: 0 };
+    return {
+      segmentHandle: victim[0],
+      nextRecordToMove: 0,
+      replacementSegmentHandle: -1,
+      repairedValueCount: 0,
+    };
   }
 
   #valueIdentity(id: VersionId): ValueIdentity {
     const versions = this.#versions;
     return {
-      key: this.#keys.keyString(versions.get(id, KEY_REF_FIELD)),
-      modRevision: versions.getFloat64(id, MOD_REVISION_FIELD),
-      valueLength: versions.get(id, VALUE_LENGTH_FIELD),
-      valueChecksum: versions.get(id, CHECKSUM_FIELD),
+      key: this.#keys.keyString(versions.get(id, KEY_REF_COLUMN)),
+      modRevision: versions.getFloat64(id, MOD_REVISION_COLUMN),
+      valueLength: versions.get(id, VALUE_LENGTH_COLUMN),
+      valueChecksum: versions.get(id, CHECKSUM_COLUMN),
     };
   }
 
   /** Reads a value for GC; null while it awaits repair. A lost value is moved unverified, or it would block checkpoints. */
-  #valueToMove(id: VersionId, victim: GcVictim): Buffer | null {
-    const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_FIELD));
-    const damaged = this.#tryRead(id, value);
+  #readValueForGc(id: VersionId, victim: GcVictim): Buffer | null {
+    const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_COLUMN));
+    const damaged = this.#readOrReturnDamage(id, value);
     if (damaged === null) {
-      if (this.damagedValues.unwrittenIntactCopies.delete(id)) victim.repairedValueCount += 1;
+      if (this.damagedValues.repairedValuesAwaitingWrite.delete(id)) victim.repairedValueCount += 1;
       return value;
     }
-    if (damaged.copySearchState === "abandoned") throw damaged;
-    if (damaged.copySearchState !== "lost") return null;
+    if (damaged.intactCopySearchState === "abandoned") throw damaged;
+    if (damaged.intactCopySearchState !== "lost") return null;
     this.#segmentOf(id).hasLostValues = true;
-    return this.readUnverified(id);
+    return this.readUnverifiedValue(id);
   }
 
   /** Returns a value's raw bytes without verifying them, zero-filled past the end of the file. Returns null on an I/O error. */
-  readUnverified(id: VersionId): Buffer | null {
-    const bytes = Buffer.alloc(this.#versions.get(id, VALUE_LENGTH_FIELD));
+  readUnverifiedValue(id: VersionId): Buffer | null {
+    const bytes = Buffer.alloc(this.#versions.get(id, VALUE_LENGTH_COLUMN));
     try {
-      this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, VALUE_OFFSET_FIELD));
+      this.#segmentOf(id).values.readInto(
+        bytes,
+        0,
+        bytes.length,
+        this.#versions.get(id, VALUE_OFFSET_COLUMN),
+      );
     } catch (error) {
-      if (error instanceof UnreadableValueError) return null;
+      if (error instanceof ValueReadIoError) return null;
       if (!isCorruptionError(error)) throw error;
     }
     return bytes;
   }
 
-  #scanForDamage(segment: ValueSegment, from: number): void {
-    if (this.#damageScanStart === segment.versionIdAt(from)) return;
-    this.#damageScanStart = segment.versionIdAt(from);
+  #scanForDamage(segment: KeyValueSegment, from: number): void {
+    if (this.#firstVersionOfLastDamageScan === segment.versionIdAt(from)) return;
+    this.#firstVersionOfLastDamageScan = segment.versionIdAt(from);
     const pace = new WorkBudget(Infinity, this.tuning.nowMs);
-    for (let [at, bytes] = [from, 0]; at < from + MAX_SCAN_RECORDS && bytes < MAX_SCAN_BYTES; at++) {
+    for (
+      let [at, bytes] = [from, 0];
+      at < from + MAX_RECORDS_PER_DAMAGE_SCAN && bytes < MAX_BYTES_PER_DAMAGE_SCAN;
+      at++
+    ) {
       const id = segment.versionIdAt(at);
       if (id === NO_VERSION) continue;
-      const length = this.#versions.get(id, VALUE_LENGTH_FIELD);
+      const length = this.#versions.get(id, VALUE_LENGTH_COLUMN);
       bytes += length;
-      this.#tryRead(id, Buffer.allocUnsafe(length));
+      this.#readOrReturnDamage(id, Buffer.allocUnsafe(length));
       if (pace.shouldYield()) return;
     }
   }
 
-  #tryRead(id: VersionId, target: Buffer): DamagedValue | null {
+  #readOrReturnDamage(id: VersionId, target: Buffer): DamagedValueError | null {
     try {
       this.throwIfDamaged(id);
-      if (this.damagedValues.unwrittenIntactCopies.has(id)) this.readValue(id, target, 0);
-      else this.readCached(id, target, 0);
+      if (this.damagedValues.repairedValuesAwaitingWrite.has(id)) this.readValue(id, target, 0);
+      else this.readThroughCache(id, target, 0);
       return null;
     } catch (error) {
-      if (error instanceof DamagedValue) return error;
+      if (error instanceof DamagedValueError) return error;
       throw error;
     }
   }
 
   /** Moves a version to the segment that replaces `victim`, or to a base segment if `victim` is null. */
   #moveVersion(id: VersionId, value: Buffer, victim: GcVictim | null): void {
-    const handle = victim === null ? this.#activeHandle(true) : this.#replacementOf(victim);
+    const handle = victim === null ? this.#ensureActiveSegment(true) : this.#ensureReplacementSegment(victim);
     const to = this.#segmentAt(handle);
     const { length } = value;
     const offset = to.values.size;
@@ -437,53 +463,53 @@ export class SegmentSet {
    * Returns the segment to which GC moves the victim's uncompacted changes. It is placed directly before the victim, so
    * that a checkpoint taken in the middle of the collection still lists the changes in revision order.
    */
-  #replacementOf(victim: GcVictim): number {
-    if (victim.replacementHandle === -1)
-      victim.replacementHandle = this.#insertBeside(victim.segmentHandle, 0);
-    return victim.replacementHandle;
+  #ensureReplacementSegment(victim: GcVictim): number {
+    if (victim.replacementSegmentHandle === -1)
+      victim.replacementSegmentHandle = this.#insertNewSegmentBeside(victim.segmentHandle, 0);
+    return victim.replacementSegmentHandle;
   }
 
   /** Inserts a new segment before `neighbour` if `side` is 0, or after it if `side` is 1. Returns its handle. */
-  #insertBeside(neighbour: number, side: 0 | 1): number {
-    const segment = new ValueSegment(false);
+  #insertNewSegmentBeside(neighbour: number, side: 0 | 1): number {
+    const segment = new KeyValueSegment(false);
     segment.damageTracker = this.damagedValues;
     const segments = [...this.#segments];
     const at = segments.findIndex(([handle]) => handle === neighbour) + side;
-    this.#segments = new Map(segments.toSpliced(at, 0, [this.#nextHandle, segment]));
-    return this.#nextHandle++;
+    this.#segments = new Map(segments.toSpliced(at, 0, [this.#nextSegmentHandle, segment]));
+    return this.#nextSegmentHandle++;
   }
 
-  #appendRecord(segment: ValueSegment, handle: number, id: VersionId, offset: number): void {
+  #appendRecord(segment: KeyValueSegment, handle: number, id: VersionId, offset: number): void {
     const versions = this.#versions;
-    const key = versions.get(id, KEY_REF_FIELD);
+    const key = versions.get(id, KEY_REF_COLUMN);
     const keyLength = this.#keys.lengthOf(key);
-    const modRevision = versions.getFloat64(id, MOD_REVISION_FIELD);
-    const valueLength = versions.get(id, VALUE_LENGTH_FIELD);
+    const modRevision = versions.getFloat64(id, MOD_REVISION_COLUMN);
+    const valueLength = versions.get(id, VALUE_LENGTH_COLUMN);
     const { keys, values } = segment;
     const at = keys.reserve(RECORD_HEADER_BYTES + keyLength, this.tuning.chunkBytes);
     const { lastChunkBuffer } = keys;
     writeRecordHeader(lastChunkBuffer, at, {
       modRevision,
-      createRevision: versions.getFloat64(id, CREATE_REVISION_FIELD),
-      version: versions.getFloat64(id, KEY_VERSION_FIELD),
+      createRevision: versions.getFloat64(id, CREATE_REVISION_COLUMN),
+      version: versions.getFloat64(id, VERSION_COUNTER_COLUMN),
       lease: versions.lease(id),
       valueLength,
-      valueChecksum: versions.get(id, CHECKSUM_FIELD),
+      valueChecksum: versions.get(id, CHECKSUM_COLUMN),
       keyLength,
     });
     this.#keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
-    this.setLocation(id, segment, handle, offset);
-    if (!segment.predatesHistory) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
+    this.assignVersionToSegment(id, segment, handle, offset);
+    if (!segment.predatesRetainedHistory) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
     this.#totalBytes += RECORD_HEADER_BYTES + keyLength + valueLength;
     this.#hasUnwrittenBytes ||= keys.hasFullChunk || values.hasFullChunk;
   }
 
-  #activeHandle(isBase: boolean): number {
-    const head = isBase ? this.#activePreHistoryHandle : this.#activeHistoryHandle;
+  #ensureActiveSegment(isBase: boolean): number {
+    const head = isBase ? this.#activeSegmentForOldVersions : this.#activeSegmentForNewChanges;
     if (!this.#sealIfFull(head)) return head;
-    const next = this.adopt(new ValueSegment(isBase));
-    if (isBase) this.#activePreHistoryHandle = next;
-    else this.#activeHistoryHandle = next;
+    const next = this.registerSegment(new KeyValueSegment(isBase));
+    if (isBase) this.#activeSegmentForOldVersions = next;
+    else this.#activeSegmentForNewChanges = next;
     return next;
   }
 

@@ -1,9 +1,9 @@
 import { crc32 } from "node:zlib";
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 
 /** The file behind a spool. Both methods throw RaftKvError. */
-export interface SpoolFile {
+export interface BackingFileReader {
   /** Fills `target[at..at+length)` with the bytes from `offset` on. */
   readInto(target: Buffer, at: number, length: number, offset: number): void;
   /** Throws the error for a checksum mismatch at `offset`. */
@@ -27,8 +27,8 @@ const MAX_POOLED_BUFFER_BYTES = 256 * 1024;
  * An append-only byte stream with a write-behind buffer. Bytes stay in memory until storage has written them to the
  * file, so appending never blocks or fails. Without a file, as in tests, all bytes stay in memory.
  */
-export class Spool {
-  file: SpoolFile | null = null;
+export class BufferedAppendFile {
+  file: BackingFileReader | null = null;
   /** The unwritten chunks, including the one being filled. */
   readonly #chunks: Chunk[] = [];
   #size: number;
@@ -159,6 +159,11 @@ export class Spool {
       end = start;
     }
     if (end > offset)
-      defined(this.file, "what has left memory is in a file").readInto(target, at, end - offset, offset);
+      requireDefined(this.file, "what has left memory is in a file").readInto(
+        target,
+        at,
+        end - offset,
+        offset,
+      );
   }
 }

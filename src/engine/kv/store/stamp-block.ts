@@ -21,7 +21,7 @@ export interface StoredStamp {
   readonly author: ByteString;
 }
 
-const writer = new MessageWriter();
+const sharedProtobufWriter = new MessageWriter();
 
 /** Returns the first revision of the block that contains `revision`. */
 export function blockStartOf(revision: Revision): Revision {
@@ -32,7 +32,7 @@ export class StampBlock {
   readonly startRevision: Revision;
   readonly #authors: ByteString[] = [];
   /** For each revision, the 1-based position of its author in `#authors`, or 0 if it has no stamp. */
-  readonly #authorNumbers: number[] = [];
+  readonly #authorPositionPerRevision: number[] = [];
   readonly #timesMs: number[] = [];
 
   constructor(start: Revision) {
@@ -42,16 +42,18 @@ export class StampBlock {
   /** Decodes a block. Throws RaftKvError "invalidArgument" if it is malformed. */
   static decode(bytes: Buffer): StampBlock {
     const cursor = new MessageCursor(bytes);
-    const block = new StampBlock(cursor.readLongVarint());
+    const block = new StampBlock(cursor.readVarint64());
     for (let left = cursor.readInteger(); left > 0; left--) block.#authors.push(cursor.readByteString());
     for (let timeMs = 0; cursor.offset < cursor.end;) {
-      block.#authorNumbers.push(cursor.readInteger());
-      block.#timesMs.push((timeMs += cursor.readLongVarint()));
+      block.#authorPositionPerRevision.push(cursor.readInteger());
+      block.#timesMs.push((timeMs += cursor.readVarint64()));
     }
-    const hasAuthors = block.#authorNumbers.every((number) => number >= 0 && number <= block.#authors.length);
+    const hasAuthors = block.#authorPositionPerRevision.every(
+      (number) => number >= 0 && number <= block.#authors.length,
+    );
     if (
       !hasAuthors ||
-      block.#authorNumbers.length > REVISIONS_PER_BLOCK ||
+      block.#authorPositionPerRevision.length > REVISIONS_PER_BLOCK ||
       block.startRevision % REVISIONS_PER_BLOCK !== 0
     )
       throw invalidArgumentError("a block of stamps is malformed");
@@ -64,17 +66,17 @@ export class StampBlock {
 
   /** Adds a stamp. Revisions must be added in ascending order. */
   add(revision: Revision, timeMs: number, author: ByteString): void {
-    while (this.startRevision + this.#authorNumbers.length < revision) {
-      this.#authorNumbers.push(0);
+    while (this.startRevision + this.#authorPositionPerRevision.length < revision) {
+      this.#authorPositionPerRevision.push(0);
       this.#timesMs.push(timeMs);
     }
     const known = this.#authors.lastIndexOf(author);
-    this.#authorNumbers.push(known === -1 ? this.#authors.push(author) : known + 1);
+    this.#authorPositionPerRevision.push(known === -1 ? this.#authors.push(author) : known + 1);
     this.#timesMs.push(timeMs);
   }
 
   at(revision: Revision): StoredStamp | null {
-    const author = this.#authors[(this.#authorNumbers[revision - this.startRevision] ?? 0) - 1];
+    const author = this.#authors[(this.#authorPositionPerRevision[revision - this.startRevision] ?? 0) - 1];
     return author === undefined
       ? null
       : { timeMs: this.#timesMs[revision - this.startRevision] as number, author };
@@ -82,24 +84,26 @@ export class StampBlock {
 
   /** Returns a [revision, stamp] pair for each revision that has a stamp. */
   entries(): readonly (readonly [Revision, StoredStamp])[] {
-    return this.#authorNumbers.flatMap((_, at) => {
+    return this.#authorPositionPerRevision.flatMap((_, at) => {
       const stamp = this.at(this.startRevision + at);
       return stamp === null ? [] : [[this.startRevision + at, stamp] as const];
     });
   }
 
   encode(): Buffer {
-    writer.clear();
-    for (let at = this.#authorNumbers.length - 1; at >= 0; at--) {
-      writer.writeInteger((this.#timesMs[at] as number) - (at === 0 ? 0 : (this.#timesMs[at - 1] as number)));
-      writer.writeInteger(this.#authorNumbers[at] as number);
+    sharedProtobufWriter.clear();
+    for (let at = this.#authorPositionPerRevision.length - 1; at >= 0; at--) {
+      sharedProtobufWriter.writeInteger(
+        (this.#timesMs[at] as number) - (at === 0 ? 0 : (this.#timesMs[at - 1] as number)),
+      );
+      sharedProtobufWriter.writeInteger(this.#authorPositionPerRevision[at] as number);
     }
     for (const author of this.#authors.toReversed()) {
-      writer.writeByteString(author);
-      writer.writeInteger(author.length);
+      sharedProtobufWriter.writeByteString(author);
+      sharedProtobufWriter.writeInteger(author.length);
     }
-    writer.writeInteger(this.#authors.length);
-    writer.writeInteger(this.startRevision);
-    return writer.toBuffer(0);
+    sharedProtobufWriter.writeInteger(this.#authors.length);
+    sharedProtobufWriter.writeInteger(this.startRevision);
+    return sharedProtobufWriter.toBuffer(0);
   }
 }

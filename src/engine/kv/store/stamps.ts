@@ -6,13 +6,13 @@
  */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { DamagedValue } from "../damaged-values.ts";
+import { DamagedValueError } from "../damaged-values.ts";
 import { skewAdjustedTimestampMs } from "../history/time-search.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import type { KeyRef } from "./key-table.ts";
 import { REVISIONS_PER_BLOCK, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
 import { StoredVersion, type StoreTables } from "./stored-version.ts";
-import { MOD_REVISION_FIELD, NO_VERSION, type VersionId } from "./version-table.ts";
+import { MOD_REVISION_COLUMN, NO_VERSION, type VersionId } from "./version-table.ts";
 
 /** A backward clock jump: the time of `revision` is before `fromMs`, the time of the previous revision. */
 type BackwardClockJump = readonly [revision: Revision, fromMs: number];
@@ -31,25 +31,25 @@ export interface StampState {
   readonly lastBackwardJump: BackwardClockJump | null;
 }
 
-interface BlockRef {
+interface RefCountedStampBlock {
   /** The number of stored key versions that were written in this block's revisions. */
   referenceCount: number;
   /** The id of the segment record that stores the block. NO_VERSION if the block is still being filled, or was lost to damage. */
-  recordId: VersionId;
+  versionTableRowId: VersionId;
 }
 
 /** The memory needed to track one stamp block, in addition to its entry in the VersionTable. */
 const BLOCK_OVERHEAD_BYTES = 80;
 
 /** Returns whether a record holds a block of stamps. A real key never has version 1 without a create revision. */
-export function isStampRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
+export function holdsRevisionStampBlock(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
   return record.createRevision === 0 && record.version === 1;
 }
 
 export class Stamps {
   readonly #tables: StoreTables;
   /** The blocks that are still referenced, keyed by their first revision. */
-  readonly #blockRefs = new Map<Revision, BlockRef>();
+  readonly #stampBlocksByFirstRevision = new Map<Revision, RefCountedStampBlock>();
   #firstRevision: Revision = 0;
   #clusterTimeMs = 0;
   #sealedBlocksChecksum = 0;
@@ -57,7 +57,7 @@ export class Stamps {
   #newestBlock: StampBlock | null = null;
   #lastReadBlock: StampBlock | null = null;
   /** The empty key that all block records share, or 0 until it is allocated. */
-  #emptyKeyRef: KeyRef = 0;
+  #refToEmptyKey: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
@@ -79,7 +79,7 @@ export class Stamps {
   }
 
   get memoryBytes(): number {
-    return BLOCK_OVERHEAD_BYTES * this.#blockRefs.size;
+    return BLOCK_OVERHEAD_BYTES * this.#stampBlocksByFirstRevision.size;
   }
 
   get state(): StampState {
@@ -96,7 +96,7 @@ export class Stamps {
 
   /**
    * Returns a revision's time and author, or null if they were not recorded or are lost. The store must still have a
-   * version from that revision. Throws DamagedValue.
+   * version from that revision. Throws DamagedValueError.
    */
   at(revision: Revision): StoredStamp | null {
     const start = blockStartOf(revision);
@@ -111,24 +111,24 @@ export class Stamps {
 
   /**
    * Reads the stamp block that begins at revision `start` from its segment. Returns null if the block is still being
-   * filled, or was freed or lost. Throws DamagedValue.
+   * filled, or was freed or lost. Throws DamagedValueError.
    */
   readEncodedBlock(start: Revision): Buffer | null {
-    const record = this.blockRecordFor(start);
+    const record = this.storedStampBlockFor(start);
     if (record === null) return null;
     const bytes = Buffer.allocUnsafe(record.valueLength);
     try {
       record.readValue(bytes, 0, true);
     } catch (error) {
-      if (error instanceof DamagedValue && error.copySearchState === "lost") return null;
+      if (error instanceof DamagedValueError && error.intactCopySearchState === "lost") return null;
       throw error;
     }
     return bytes;
   }
 
   /** Returns the segment record that stores the stamp of `revision`, or null if there is none. */
-  blockRecordFor(revision: Revision): KeyVersion | null {
-    const id = this.#blockRefs.get(blockStartOf(revision))?.recordId ?? NO_VERSION;
+  storedStampBlockFor(revision: Revision): KeyVersion | null {
+    const id = this.#stampBlocksByFirstRevision.get(blockStartOf(revision))?.versionTableRowId ?? NO_VERSION;
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
 
@@ -136,7 +136,7 @@ export class Stamps {
    * Advances the cluster time to a log entry's timestamp. An earlier timestamp is ignored, unless `mayStepBack` is set
    * and the difference is large.
    */
-  advanceClusterTime(timeMs: number, mayStepBack: boolean = false): void {
+  updateClusterTime(timeMs: number, mayStepBack: boolean = false): void {
     if (timeMs > this.#clusterTimeMs) this.#clusterTimeMs = timeMs;
     else if (mayStepBack) this.#clusterTimeMs = skewAdjustedTimestampMs(this.#clusterTimeMs, timeMs);
   }
@@ -156,32 +156,32 @@ export class Stamps {
       }
       this.#newestBlock.add(revision, this.#clusterTimeMs, author);
     }
-    this.addReferences(revision, versions);
+    this.adjustStampBlockRefCount(revision, versions);
   }
 
   /** Adjusts the reference count of a revision's block by `versions`, and frees the block at zero. */
-  addReferences(revision: Revision, versions: number): void {
+  adjustStampBlockRefCount(revision: Revision, versions: number): void {
     if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
     const start = blockStartOf(revision);
-    const held = this.#blockRefAt(start);
+    const held = this.#getOrCreateRefCountedBlock(start);
     held.referenceCount += versions;
     if (held.referenceCount > 0) return;
     this.#freeBlock(held);
-    this.#blockRefs.delete(start);
+    this.#stampBlocksByFirstRevision.delete(start);
   }
 
   /**
    * Frees the damaged stamp blocks of which no member has an intact copy. They would otherwise make backups fail
    * forever: any lost value does so until it is deleted, and users can delete a key but not a stamp block.
    */
-  freeLostBlocks(): void {
+  freeUnrepairableStampBlocks(): void {
     for (const {
       versionId,
-      copySearchState,
+      intactCopySearchState,
       identity,
     } of this.#tables.segments.damagedValues.unrepaired.values()) {
-      const held = this.#blockRefs.get(blockStartOf(identity.modRevision));
-      if (copySearchState === "lost" && held?.recordId === versionId) this.#freeBlock(held);
+      const held = this.#stampBlocksByFirstRevision.get(blockStartOf(identity.modRevision));
+      if (intactCopySearchState === "lost" && held?.versionTableRowId === versionId) this.#freeBlock(held);
     }
   }
 
@@ -207,10 +207,12 @@ export class Stamps {
    * Adds a stamp block that was found in a segment file to the version table. The caller must then set the block's file
    * position. Returns null if the block is already known.
    */
-  restoreRecord(revision: Revision): VersionId | null {
+  registerBlockFromSegment(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
-    const held = this.#blockRefAt(start);
-    return held.recordId === NO_VERSION ? (held.recordId = this.#allocateBlockRecord(start)) : null;
+    const held = this.#getOrCreateRefCountedBlock(start);
+    return held.versionTableRowId === NO_VERSION
+      ? (held.versionTableRowId = this.#allocateBlockRecord(start))
+      : null;
   }
 
   /**
@@ -222,7 +224,7 @@ export class Stamps {
     for (const segment of segments.all()) {
       for (let record = 0; record < segment.recordCount; record++) {
         const id = segment.versionIdAt(record);
-        if (id !== NO_VERSION) this.addReferences(versions.getFloat64(id, MOD_REVISION_FIELD), 1);
+        if (id !== NO_VERSION) this.adjustStampBlockRefCount(versions.getFloat64(id, MOD_REVISION_COLUMN), 1);
       }
     }
     for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).startRevision, bytes);
@@ -230,10 +232,10 @@ export class Stamps {
 
   /** Appends an encoded block to a segment, unless no stored version refers to it. */
   #storeBlock(start: Revision, bytes: Buffer): void {
-    const held = this.#blockRefs.get(start);
-    if (held?.recordId !== NO_VERSION) return;
-    held.recordId = this.#allocateBlockRecord(start);
-    this.#tables.segments.append(held.recordId, { bytes, start: 0, length: bytes.length }, false);
+    const held = this.#stampBlocksByFirstRevision.get(start);
+    if (held?.versionTableRowId !== NO_VERSION) return;
+    held.versionTableRowId = this.#allocateBlockRecord(start);
+    this.#tables.segments.append(held.versionTableRowId, { bytes, start: 0, length: bytes.length }, false);
   }
 
   #sealBlock(block: StampBlock): void {
@@ -242,22 +244,30 @@ export class Stamps {
     this.#storeBlock(block.startRevision, bytes);
   }
 
-  #blockRefAt(start: Revision): BlockRef {
-    let held = this.#blockRefs.get(start);
-    if (held === undefined) this.#blockRefs.set(start, (held = { referenceCount: 0, recordId: NO_VERSION }));
+  #getOrCreateRefCountedBlock(start: Revision): RefCountedStampBlock {
+    let held = this.#stampBlocksByFirstRevision.get(start);
+    if (held === undefined)
+      this.#stampBlocksByFirstRevision.set(
+        start,
+        (held = { referenceCount: 0, versionTableRowId: NO_VERSION }),
+      );
     return held;
   }
 
   #allocateBlockRecord(start: Revision): VersionId {
     const { keys, versions } = this.#tables;
-    return versions.allocateKeyless((this.#emptyKeyRef ||= keys.add("")), start + REVISIONS_PER_BLOCK - 1, 1);
+    return versions.allocateRowForInternalRecord(
+      (this.#refToEmptyKey ||= keys.add("")),
+      start + REVISIONS_PER_BLOCK - 1,
+      1,
+    );
   }
 
-  #freeBlock(held: BlockRef): void {
-    if (held.recordId === NO_VERSION) return;
-    this.#tables.segments.markDead(held.recordId);
-    this.#tables.versions.free(held.recordId);
-    held.recordId = NO_VERSION;
+  #freeBlock(held: RefCountedStampBlock): void {
+    if (held.versionTableRowId === NO_VERSION) return;
+    this.#tables.segments.markDead(held.versionTableRowId);
+    this.#tables.versions.free(held.versionTableRowId);
+    held.versionTableRowId = NO_VERSION;
     this.#lastReadBlock = null;
   }
 }

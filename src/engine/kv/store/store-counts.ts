@@ -2,13 +2,13 @@
 export class StoreOperationCounts {
   puts = 0;
   /** The total size of the keys and values put. */
-  putBytes = 0;
+  totalBytesPut = 0;
   deletes = 0;
   rangeReads = 0;
   /** Counts only transactions with more than one operation. */
-  transactions = 0;
+  multiOperationTxnCount = 0;
   /** The number of changes that compaction has removed from the history. */
   compactedChanges = 0;
   /** The bytes copied by puts with `ignore_value`, which read the old value and write it again. */
-  rewrittenValueBytes = 0;
+  bytesCopiedByIgnoreValuePuts = 0;
 }

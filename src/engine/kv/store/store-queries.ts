@@ -6,20 +6,20 @@ import type { ChangeNumber, ChangeHistory } from "./history.ts";
 import type { KeyIndex } from "./index/key-index.ts";
 import type { StoreTables } from "./stored-version.ts";
 import {
-  PREVIOUS_ID_FIELD,
-  KEY_REF_FIELD,
-  MOD_REVISION_FIELD,
+  PREVIOUS_VERSION_ID_COLUMN,
+  KEY_REF_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
-  KEY_VERSION_FIELD,
+  VERSION_COUNTER_COLUMN,
   type VersionId,
 } from "./version-table.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
-export interface QueriedStore extends StoreTables {
+export interface QueryableStore extends StoreTables {
   readonly index: KeyIndex;
   readonly history: ChangeHistory;
   readonly revision: Revision;
-  liveVersionIdAt(latest: VersionId, revision: Revision): VersionId;
+  idOfVersionWithValueAt(latest: VersionId, revision: Revision): VersionId;
 }
 
 /** `WorkBudget` measures work in keys. Visiting this many versions costs as much as reading one key. */
@@ -30,7 +30,7 @@ const VERSIONS_PER_WORK_UNIT = 8;
  * creations and deletions. If there are far more later changes than keys, it counts the keys directly.
  */
 export function* countKeysAt(
-  store: QueriedStore,
+  store: QueryableStore,
   range: KeyRange,
   revision: Revision,
   pace: WorkBudget,
@@ -42,10 +42,10 @@ export function* countKeysAt(
   if (end - first <= 4 * all) {
     for (let change = first; change < end; change++) {
       const id = history.versionIdOf(change);
-      const version = versions.getFloat64(id, KEY_VERSION_FIELD);
-      const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY_REF_FIELD), range);
+      const version = versions.getFloat64(id, VERSION_COUNTER_COLUMN);
+      const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY_REF_COLUMN), range);
       if (isInRange) count += version === 0 ? 1 : -1;
-      if (pace.spend(1 / 8)) yield;
+      if (pace.chargeAndCheckExhausted(1 / 8)) yield;
     }
     return count;
   }
@@ -59,7 +59,7 @@ export function* countKeysAt(
  * caller must pin `revision` if the store can change between steps.
  */
 export function* visitKeysAt(
-  store: QueriedStore,
+  store: QueryableStore,
   range: KeyRange,
   revision: Revision,
   isBackwards: boolean,
@@ -68,15 +68,15 @@ export function* visitKeysAt(
 ): Steps<void> {
   let visitedCount = 0;
   const visit = (latest: VersionId): boolean => {
-    const id = store.liveVersionIdAt(latest, revision);
+    const id = store.idOfVersionWithValueAt(latest, revision);
     visitedCount += 1;
     return id === NO_VERSION || found(id);
   };
   const key = onlyKeyOf(range);
-  if (key !== null) return void visit(store.index.latest(key));
+  if (key !== null) return void visit(store.index.latestVersionIdOfKey(key));
   for (let rest: KeyRange | null = range; rest !== null; visitedCount = 0) {
     rest = store.index.visit(rest, pace.keysPerStep, isBackwards, visit);
-    if (pace.spend(visitedCount)) yield;
+    if (pace.chargeAndCheckExhausted(visitedCount)) yield;
   }
 }
 
@@ -89,8 +89,8 @@ export function* visitKeysAt(
  * the oldest. This function starts with the scan. After skipping many unrelated changes, it tries the walk, limited to
  * about as much work as the scan has wasted.
  */
-export function* changesOf(
-  store: QueriedStore,
+export function* changeNumbersInKeyRange(
+  store: QueryableStore,
   range: KeyRange,
   since: Revision,
   pace: WorkBudget,
@@ -99,16 +99,16 @@ export function* changesOf(
   const end = history.firstChangeSince(revision + 1);
   let [skipped, maxRows] = [0, Math.ceil(pace.keysPerStep / 8)];
   for (let change = history.firstChangeSince(since); change < end; change++) {
-    const isWanted = keys.isInRange(versions.get(history.versionIdOf(change), KEY_REF_FIELD), range);
+    const isWanted = keys.isInRange(versions.get(history.versionIdOf(change), KEY_REF_COLUMN), range);
     if (isWanted) yield change;
-    if ((isWanted || change % VERSIONS_PER_WORK_UNIT === 0) && pace.spend(1)) yield null;
+    if ((isWanted || change % VERSIONS_PER_WORK_UNIT === 0) && pace.chargeAndCheckExhausted(1)) yield null;
     if (isWanted || ++skipped < maxRows || end - change < maxRows) continue;
     const found = yield* changesFromVersionChains(store, range, change, end, maxRows, pace);
     maxRows *= 4;
     if (found === null) continue;
     for (const each of found) {
       yield each;
-      if (pace.spend(1)) yield null;
+      if (pace.chargeAndCheckExhausted(1)) yield null;
     }
     return;
   }
@@ -119,7 +119,7 @@ export function* changesOf(
  * Returns null if that visits more than `maxRows` versions, or finds too many changes to sort in one step.
  */
 function* changesFromVersionChains(
-  { history, versions, index }: QueriedStore,
+  { history, versions, index }: QueryableStore,
   range: KeyRange,
   from: ChangeNumber,
   end: ChangeNumber,
@@ -127,7 +127,7 @@ function* changesFromVersionChains(
   pace: WorkBudget,
 ): Generator<null, Float64Array | null, undefined> {
   const first = history.revisionOf(from);
-  const maxFound = THRESHOLDS.chainChangesPerStepKey * pace.keysPerStep;
+  const maxFound = ALGORITHM_THRESHOLDS.chainChangesPerStepKey * pace.keysPerStep;
   const found: ChangeNumber[] = [];
   let rows = 0;
   const isTooMuch = (): boolean => rows > maxRows || found.length > maxFound;
@@ -135,8 +135,8 @@ function* changesFromVersionChains(
     rows += 1;
     for (
       let id = latest;
-      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_FIELD) >= first;
-      id = versions.get(id, PREVIOUS_ID_FIELD)
+      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_COLUMN) >= first;
+      id = versions.get(id, PREVIOUS_VERSION_ID_COLUMN)
     ) {
       const change = history.changeNumberOf(id);
       if (change >= from && change < end) found.push(change);
@@ -148,7 +148,7 @@ function* changesFromVersionChains(
   for (let rest: KeyRange | null = range; rest !== null;) {
     const before = rows;
     rest = index.visit(rest, VERSIONS_PER_WORK_UNIT * pace.keysPerStep, false, visit, first);
-    if (pace.spend((rows - before) / VERSIONS_PER_WORK_UNIT)) yield null;
+    if (pace.chargeAndCheckExhausted((rows - before) / VERSIONS_PER_WORK_UNIT)) yield null;
   }
   return isTooMuch() ? null : Float64Array.from(found).toSorted();
 }

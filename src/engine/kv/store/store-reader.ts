@@ -7,7 +7,7 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
-import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
+import type { KeyVersion, KeyVersionWithValue, Revision } from "../key-version.ts";
 import type { Leases } from "../leases.ts";
 import type { WorkBudget, Steps } from "../steps.ts";
 import type { ChangeNumber, ChangeHistory } from "./history.ts";
@@ -16,7 +16,7 @@ import type { Stamps } from "./stamps.ts";
 import type { StoreOperationCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
 import type { KeyVersionWithoutValue, VersionView } from "./version-view.ts";
-import type { StagedParts } from "../standby/staged-parts.ts";
+import type { StagedStandbyChunks } from "../standby/staged-parts.ts";
 
 export type {
   ChangeNumber,
@@ -26,13 +26,14 @@ export type {
   VersionView,
 };
 
-export type NumericVersionField = "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
+export type NumericFieldOfKeyVersion =
+  "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
 
 export interface StoreReader {
   readonly revision: Revision;
   /** The oldest readable revision, or 0 if the store was never compacted. */
   readonly compactedRevision: Revision;
-  readonly staged: Pick<StagedParts, "read" | "byteLength">;
+  readonly staged: Pick<StagedStandbyChunks, "read" | "byteLength">;
   readonly leases: LeaseReader;
   readonly history: Pick<
     ChangeHistory,
@@ -58,9 +59,9 @@ export interface StoreReader {
   pin(revision: Revision, onEvict?: PinEvictionHandler | null): () => void;
 
   /** Returns a key's latest committed version, or null if the key does not exist. */
-  get(key: ByteString): LiveVersion | null;
+  get(key: ByteString): KeyVersionWithValue | null;
   /** Returns a key's version at `revision`, or null if the key did not exist then. The revision must be uncompacted or pinned. */
-  getAtRevision(key: ByteString, revision: Revision): LiveVersion | null;
+  getAtRevision(key: ByteString, revision: Revision): KeyVersionWithValue | null;
   /**
    * Returns the id of a key's version at `revision`, or null if the key did not exist then. The revision must be
    * uncompacted or pinned.
@@ -68,7 +69,7 @@ export interface StoreReader {
   versionIdAt(key: ByteString, revision: Revision): VersionId | null;
 
   /** Yields each key's version at a pinned revision, in key order. Yields null for a key that did not exist then. */
-  versionsAt(range: KeyRange, revision: Revision): Iterable<LiveVersion | null>;
+  versionsAt(range: KeyRange, revision: Revision): Iterable<KeyVersionWithValue | null>;
   /** Calls `found` with the version of each key that the range had at a pinned revision. Stops when `found` returns false. */
   visitKeysAt(
     range: KeyRange,
@@ -85,7 +86,7 @@ export interface StoreReader {
    * Yields the committed changes of a range in order, starting at revision `since`. Yields null when the caller should
    * pause for other work.
    */
-  changesOf(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null>;
+  changeNumbersInKeyRange(range: KeyRange, since: Revision, pace: WorkBudget): Iterable<ChangeNumber | null>;
 
   /** Returns the latest version of each key in a range, including deleted keys. Returns null if there are more than `maxKeys`. */
   latestVersionIds(range: KeyRange, maxKeys: number): VersionId[] | null;
@@ -102,18 +103,18 @@ export interface StoreReader {
   /** Returns the version with this id, which may be a deletion. */
   version(id: VersionId): KeyVersion;
   /** Returns the version with this id, which must not be a deletion. */
-  liveVersion(id: VersionId): LiveVersion;
+  versionWithValue(id: VersionId): KeyVersionWithValue;
   /** Returns a reusable view, to encode many versions without allocating. */
-  newView(): VersionView;
+  newKeyVersionView(): VersionView;
   /** Returns a sort key that groups values by their location on this member's disk. */
-  diskOrderKey(id: VersionId): number;
-  /** Copies a value to the start of `target`, through the read-ahead cache. Throws DamagedValue. */
+  diskLocationSortKey(id: VersionId): number;
+  /** Copies a value to the start of `target`, through the read-ahead cache. Throws DamagedValueError. */
   readValue(id: VersionId, target: Buffer): void;
-  /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */
+  /** Throws DamagedValueError if the value is known to be damaged. Reads nothing. */
   throwIfDamaged(id: VersionId): void;
   /** Returns a version's key, without allocating a KeyVersion object. */
   keyOf(id: VersionId): ByteString;
-  numericField(id: VersionId, field: NumericVersionField): number;
+  numericField(id: VersionId, field: NumericFieldOfKeyVersion): number;
 }
 
 /** Read-only access to leases. The leader's LeaseExpiryManager may also set the listener. */

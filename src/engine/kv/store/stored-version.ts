@@ -4,12 +4,12 @@ import type { KeyVersion, LeaseId, Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
 import {
-  CHECKSUM_FIELD,
-  CREATE_REVISION_FIELD,
-  KEY_REF_FIELD,
-  VALUE_LENGTH_FIELD,
-  MOD_REVISION_FIELD,
-  KEY_VERSION_FIELD,
+  CHECKSUM_COLUMN,
+  CREATE_REVISION_COLUMN,
+  KEY_REF_COLUMN,
+  VALUE_LENGTH_COLUMN,
+  MOD_REVISION_COLUMN,
+  VERSION_COUNTER_COLUMN,
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
@@ -43,13 +43,13 @@ export class StoredVersion implements KeyVersion {
   /** Pass `key` if it is known, to avoid decoding it again. */
   constructor(tables: StoreTables, id: VersionId, key?: ByteString) {
     const { keys, versions } = tables;
-    this.key = key ?? keys.keyString(versions.get(id, KEY_REF_FIELD));
-    this.createRevision = versions.getFloat64(id, CREATE_REVISION_FIELD);
-    this.modRevision = versions.getFloat64(id, MOD_REVISION_FIELD);
-    this.version = versions.getFloat64(id, KEY_VERSION_FIELD);
+    this.key = key ?? keys.keyString(versions.get(id, KEY_REF_COLUMN));
+    this.createRevision = versions.getFloat64(id, CREATE_REVISION_COLUMN);
+    this.modRevision = versions.getFloat64(id, MOD_REVISION_COLUMN);
+    this.version = versions.getFloat64(id, VERSION_COUNTER_COLUMN);
     this.lease = versions.lease(id);
-    this.valueLength = versions.get(id, VALUE_LENGTH_FIELD);
-    this.valueChecksum = versions.get(id, CHECKSUM_FIELD);
+    this.valueLength = versions.get(id, VALUE_LENGTH_COLUMN);
+    this.valueChecksum = versions.get(id, CHECKSUM_COLUMN);
     this.id = id;
     this.#tables = tables;
   }
@@ -71,9 +71,12 @@ export function readValueOf(
   at: number,
   isAlone: boolean,
 ): void {
-  assert(versions.getFloat64(id, MOD_REVISION_FIELD) === modRevision, "a version is read before it is freed");
+  assert(
+    versions.getFloat64(id, MOD_REVISION_COLUMN) === modRevision,
+    "a version is read before it is freed",
+  );
   if (isAlone) segments.readValue(id, target, at);
-  else segments.readCached(id, target, at);
+  else segments.readThroughCache(id, target, at);
 }
 
 /** Returns the value of a live version as a string. `isAlone` disables read-ahead. */

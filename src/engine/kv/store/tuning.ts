@@ -13,13 +13,13 @@ export interface StoreTuning {
   readonly nowMs?: () => number;
 }
 
-export const DEFAULT_TUNING: StoreTuning = {
+export const DEFAULT_STORE_TUNING: StoreTuning = {
   segmentBytes: 8 * 1024 * 1024,
   chunkBytes: 256 * 1024,
   stepKeys: 2048,
 };
 
-const thresholds = {
+const mutableAlgorithmThresholds = {
   /** The number of versions between two skip pointers in a key's version chain. */
   skipPointerSpacing: 16,
   /** A key gets skip pointers only once a single lookup would create at least this many. */
@@ -68,21 +68,21 @@ const thresholds = {
   postponedSegmentShare: 1 / 2,
 };
 
-export type Thresholds = Readonly<typeof thresholds>;
+export type AlgorithmThresholds = Readonly<typeof mutableAlgorithmThresholds>;
 
 /**
  * The sizes at which the store switches algorithms. Unlike StoreTuning, they are the same for all stores of a process. A member never
  * changes them.
  */
-export const THRESHOLDS: Thresholds = thresholds;
+export const ALGORITHM_THRESHOLDS: AlgorithmThresholds = mutableAlgorithmThresholds;
 
 /** Overrides thresholds while `run` executes, for the simulator. No store may be used both inside and outside of `run`. */
-export function withThresholds<R>(others: Partial<Thresholds>, run: () => R): R {
-  const former = { ...thresholds };
-  Object.assign(thresholds, others);
+export function withAlgorithmThresholds<R>(others: Partial<AlgorithmThresholds>, run: () => R): R {
+  const former = { ...mutableAlgorithmThresholds };
+  Object.assign(mutableAlgorithmThresholds, others);
   try {
     return run();
   } finally {
-    Object.assign(thresholds, former);
+    Object.assign(mutableAlgorithmThresholds, former);
   }
 }

@@ -1,8 +1,13 @@
 /** Looks up a value by key, revision and checksum, to repair another member's damaged copy. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
-import { DamagedValue, type ValueIdentity } from "../damaged-values.ts";
-import { CHECKSUM_FIELD, PREVIOUS_ID_FIELD, MOD_REVISION_FIELD, NO_VERSION } from "./version-table.ts";
+import { DamagedValueError, type ValueIdentity } from "../damaged-values.ts";
+import {
+  CHECKSUM_COLUMN,
+  PREVIOUS_VERSION_ID_COLUMN,
+  MOD_REVISION_COLUMN,
+  NO_VERSION,
+} from "./version-table.ts";
 import type { RevisionStore } from "./revision-store.ts";
 
 /**
@@ -12,10 +17,10 @@ import type { RevisionStore } from "./revision-store.ts";
 export function readValueForRepair(
   store: RevisionStore,
   { key, modRevision, valueLength, valueChecksum }: ValueIdentity,
-): Buffer | DamagedValue | null {
+): Buffer | DamagedValueError | null {
   const keyless =
     key === ""
-      ? (store.staged.findByChecksum(valueChecksum) ?? store.stamps.blockRecordFor(modRevision))
+      ? (store.staged.findByChecksum(valueChecksum) ?? store.stamps.storedStampBlockFor(modRevision))
       : null;
   const version =
     keyless?.valueChecksum === valueChecksum
@@ -28,7 +33,7 @@ export function readValueForRepair(
     version.readValue(bytes, 0);
     return bytes;
   } catch (error) {
-    if (error instanceof DamagedValue) return error;
+    if (error instanceof DamagedValueError) return error;
     throw error;
   }
 }
@@ -41,15 +46,15 @@ function findVersionByChecksum(
   checksum: number,
 ): KeyVersion | null {
   const { versions } = store;
-  let id = store.index.latest(key);
+  let id = store.index.latestVersionIdOfKey(key);
   for (
     ;
-    id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_FIELD) >= modRevision;
-    id = versions.get(id, PREVIOUS_ID_FIELD)
+    id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_COLUMN) >= modRevision;
+    id = versions.get(id, PREVIOUS_VERSION_ID_COLUMN)
   )
     if (
-      versions.getFloat64(id, MOD_REVISION_FIELD) === modRevision &&
-      versions.get(id, CHECKSUM_FIELD) === checksum
+      versions.getFloat64(id, MOD_REVISION_COLUMN) === modRevision &&
+      versions.get(id, CHECKSUM_COLUMN) === checksum
     )
       return store.version(id);
   return null;

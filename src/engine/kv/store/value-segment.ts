@@ -17,10 +17,10 @@
  * versions, in any order. A key has at most one live record across all base segments.
  */
 import { crc32 } from "node:zlib";
-import { assert, defined } from "../../../base/assert.ts";
+import { assert, requireDefined } from "../../../base/assert.ts";
 import type { DamagedValues } from "../damaged-values.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
-import { Spool } from "./spool.ts";
+import { BufferedAppendFile } from "./spool.ts";
 import { NO_VERSION, type VersionId } from "./version-table.ts";
 
 export const RECORD_HEADER_BYTES = 44;
@@ -60,9 +60,9 @@ export function writeTombstoneHeader(
 export function readRecordHeader(bytes: Buffer, at: number): KeyRecordHeader {
   const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
   return {
-    modRevision: readFloat64(bytes, at),
-    createRevision: readFloat64(bytes, at + 8),
-    version: readFloat64(bytes, at + 16),
+    modRevision: readFloat64AsInt32IfExact(bytes, at),
+    createRevision: readFloat64AsInt32IfExact(bytes, at + 8),
+    version: readFloat64AsInt32IfExact(bytes, at + 16),
     lease: hasLease ? bytes.readBigInt64LE(at + 24) : NO_LEASE,
     valueLength: bytes.readUInt32LE(at + 32),
     valueChecksum: bytes.readUInt32LE(at + 36),
@@ -76,7 +76,7 @@ export function readKeyLength(bytes: Buffer, at: number): number {
 }
 
 /** Reads a float64, and returns it as an int32 if it fits, because the JIT generates slower code for doubles. */
-function readFloat64(bytes: Buffer, at: number): number {
+function readFloat64AsInt32IfExact(bytes: Buffer, at: number): number {
   const value = bytes.readDoubleLE(at);
   return (value | 0) === value ? value | 0 : value;
 }
@@ -89,12 +89,12 @@ export interface SizeAndChecksum {
 
 /** The description of a segment in a checkpoint. */
 export interface SegmentInfo {
-  readonly predatesHistory: boolean;
+  readonly predatesRetainedHistory: boolean;
   readonly recordCount: number;
   readonly keys: SizeAndChecksum;
   readonly values: SizeAndChecksum;
   /** A bitmap of the dead records, least significant bit first. */
-  readonly deadBitmap: Buffer;
+  readonly deadRecordBitmap: Buffer;
 }
 
 export type SegmentPart = "keys" | "values";
@@ -107,10 +107,10 @@ export interface SegmentDamage {
   readonly why: string;
 }
 
-export class ValueSegment {
-  readonly predatesHistory: boolean;
-  readonly keys: Spool;
-  readonly values: Spool;
+export class KeyValueSegment {
+  readonly predatesRetainedHistory: boolean;
+  readonly keys: BufferedAppendFile;
+  readonly values: BufferedAppendFile;
   /** Whether the segment is closed for appends. */
   isSealed: boolean;
   /** The first damage found, or null. Damaged segments are garbage-collected first. */
@@ -119,23 +119,23 @@ export class ValueSegment {
   hasLostValues = false;
   /** The store's tracker of damaged values, which is notified when this segment is found damaged. */
   damageTracker: DamagedValues | null = null;
-  /** The revision of the segment's last change. Always 0 if `predatesHistory`, because such segments hold no history. */
+  /** The revision of the segment's last change. Always 0 if `predatesRetainedHistory`, because such segments hold no history. */
   lastRevision: Revision = 0;
   /** The version of each record, or NO_VERSION for a dead one. */
   #versionIds: Uint32Array;
-  #deadBitmap: Buffer;
+  #deadRecordBitmap: Buffer;
   #recordCount = 0;
   #liveBytes = 0;
-  #keepOpenCount = 0;
+  #openReferenceCount = 0;
 
   /** Pass `info` to open a segment whose files exist. The caller must then `addRecord` each of its records. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
-    this.predatesHistory = isBase;
+    this.predatesRetainedHistory = isBase;
     this.isSealed = info !== null;
-    this.keys = new Spool(info?.keys.size, info?.keys.checksum);
-    this.values = new Spool(info?.values.size, info?.values.checksum);
+    this.keys = new BufferedAppendFile(info?.keys.size, info?.keys.checksum);
+    this.values = new BufferedAppendFile(info?.values.size, info?.values.checksum);
     this.#versionIds = new Uint32Array(info?.recordCount ?? 64);
-    this.#deadBitmap = Buffer.alloc(Math.ceil(this.#versionIds.length / 8));
+    this.#deadRecordBitmap = Buffer.alloc(Math.ceil(this.#versionIds.length / 8));
   }
 
   get recordCount(): number {
@@ -151,7 +151,7 @@ export class ValueSegment {
   }
 
   get isKeptOpen(): boolean {
-    return this.#keepOpenCount > 0;
+    return this.#openReferenceCount > 0;
   }
 
   versionIdAt(record: number): VersionId {
@@ -164,7 +164,7 @@ export class ValueSegment {
       const ids = new Uint32Array(2 * this.#recordCount);
       ids.set(this.#versionIds);
       this.#versionIds = ids;
-      this.#deadBitmap = Buffer.concat([this.#deadBitmap], Math.ceil(ids.length / 8));
+      this.#deadRecordBitmap = Buffer.concat([this.#deadRecordBitmap], Math.ceil(ids.length / 8));
     }
     this.#versionIds[this.#recordCount] = id;
     this.#liveBytes += bytes;
@@ -173,16 +173,17 @@ export class ValueSegment {
 
   markDead(record: number, bytes: number): void {
     this.#versionIds[record] = NO_VERSION;
-    this.#deadBitmap[record >>> 3] = (this.#deadBitmap[record >>> 3] as number) | (1 << (record & 7));
+    this.#deadRecordBitmap[record >>> 3] =
+      (this.#deadRecordBitmap[record >>> 3] as number) | (1 << (record & 7));
     this.#liveBytes -= bytes;
   }
 
   /** Keeps the files open, even after garbage collection, until the returned idempotent function is called. */
   keepOpen(): () => void {
     let isHeld = true;
-    this.#keepOpenCount += 1;
+    this.#openReferenceCount += 1;
     return () => {
-      this.#keepOpenCount -= Number(isHeld);
+      this.#openReferenceCount -= Number(isHeld);
       isHeld = false;
     };
   }
@@ -204,17 +205,17 @@ export class ValueSegment {
     this.values.readInto(target, at, length, offset);
     if (crc32(target.subarray(at, at + length)) === checksum) return;
     assert(offset < this.values.writtenBytes, "a value in memory has its checksum");
-    defined(this.values.file, "what was written has a file").throwCorruption(offset);
+    requireDefined(this.values.file, "what was written has a file").throwCorruption(offset);
   }
 
   info(): SegmentInfo {
-    const { predatesHistory, keys, values } = this;
+    const { predatesRetainedHistory, keys, values } = this;
     return {
-      predatesHistory,
+      predatesRetainedHistory,
       recordCount: this.#recordCount,
       keys: { size: keys.size, checksum: keys.checksum },
       values: { size: values.size, checksum: values.checksum },
-      deadBitmap: Buffer.from(this.#deadBitmap.subarray(0, Math.ceil(this.#recordCount / 8))),
+      deadRecordBitmap: Buffer.from(this.#deadRecordBitmap.subarray(0, Math.ceil(this.#recordCount / 8))),
     };
   }
 }

@@ -1,8 +1,8 @@
 import { assert } from "../../../base/assert.ts";
-import type { LiveVersion } from "../key-version.ts";
+import type { KeyVersionWithValue } from "../key-version.ts";
 import { runAllSteps, type Steps } from "../steps.ts";
 import type { EncodableVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
 /** Which fields of each version a response includes. */
 export type IncludedFields = "all" | "keysAndLeases" | "keys";
@@ -27,7 +27,7 @@ export class VersionList {
   readonly includedFields: IncludedFields;
   readonly #store: StoreReader;
   #idsOrLazyVersions: Readonly<VersionIds> | LazyVersions;
-  #view: VersionView | null = null;
+  #reusedKeyVersionView: VersionView | null = null;
   #prefetchStartPosition = -1;
 
   constructor(
@@ -60,15 +60,15 @@ export class VersionList {
     return this.#idsOrLazyVersions as Readonly<VersionIds>;
   }
 
-  at(position: number): LiveVersion {
-    return this.#store.liveVersion(this.#ids[position] as VersionId);
+  at(position: number): KeyVersionWithValue {
+    return this.#store.versionWithValue(this.#ids[position] as VersionId);
   }
 
   /** Returns a reusable view of the version at `position`. The next call overwrites it. */
-  view(position: number): EncodableVersion {
-    const view = (this.#view ??= this.#store.newView());
+  keyVersionViewAt(position: number): EncodableVersion {
+    const view = (this.#reusedKeyVersionView ??= this.#store.newKeyVersionView());
     const start = position & -PREFETCH_ROWS;
-    if (start !== this.#prefetchStartPosition && this.length > THRESHOLDS.cachedRows) {
+    if (start !== this.#prefetchStartPosition && this.length > ALGORITHM_THRESHOLDS.cachedRows) {
       view.prefetch(this.#ids, start, Math.min(start + PREFETCH_ROWS, this.length));
       this.#prefetchStartPosition = start;
     }
@@ -76,12 +76,12 @@ export class VersionList {
   }
 
   /** Returns whether no value is longer than `byteLength`. */
-  allValuesFitIn(byteLength: number): boolean {
+  hasNoValueLongerThan(byteLength: number): boolean {
     for (const id of this.#ids) if (this.#store.numericField(id, "valueLength") > byteLength) return false;
     return true;
   }
 
-  /** Throws DamagedValue if the response would include a value that is known to be damaged. */
+  /** Throws DamagedValueError if the response would include a value that is known to be damaged. */
   throwIfDamaged(): void {
     if (this.includedFields === "all") for (const id of this.#ids) this.#store.throwIfDamaged(id);
   }
@@ -90,7 +90,7 @@ export class VersionList {
     return new VersionList(this.#store, this.#ids.slice(start, end), this.includedFields);
   }
 
-  *[Symbol.iterator](): Generator<LiveVersion, void, undefined> {
-    for (const id of this.#ids) yield this.#store.liveVersion(id);
+  *[Symbol.iterator](): Generator<KeyVersionWithValue, void, undefined> {
+    for (const id of this.#ids) yield this.#store.versionWithValue(id);
   }
 }

@@ -8,27 +8,28 @@ export type VersionId = number;
 
 export const NO_VERSION: VersionId = 0;
 
-/** The positions of the float64 fields in a row. MOD_REVISION_FIELD is 0 in an unused row, and KEY_VERSION_FIELD is 0 for a deletion. */
-export const MOD_REVISION_FIELD = 0;
-export const CREATE_REVISION_FIELD = 1;
-export const KEY_VERSION_FIELD = 2;
-type Float64Field = typeof MOD_REVISION_FIELD | typeof CREATE_REVISION_FIELD | typeof KEY_VERSION_FIELD;
+/** The positions of the float64 fields in a row. MOD_REVISION_COLUMN is 0 in an unused row, and VERSION_COUNTER_COLUMN is 0 for a deletion. */
+export const MOD_REVISION_COLUMN = 0;
+export const CREATE_REVISION_COLUMN = 1;
+export const VERSION_COUNTER_COLUMN = 2;
+type Float64Column =
+  typeof MOD_REVISION_COLUMN | typeof CREATE_REVISION_COLUMN | typeof VERSION_COUNTER_COLUMN;
 
-const LEASE_LOW_FIELD = 6;
-const LEASE_HIGH_FIELD = 7;
+const LEASE_ID_LOW_BITS_COLUMN = 6;
+const LEASE_ID_HIGH_BITS_COLUMN = 7;
 /** The field that holds the key's KeyRef. */
-export const KEY_REF_FIELD = 8;
+export const KEY_REF_COLUMN = 8;
 /** The field that links to the key's previous version. In a free row, it links to the next free row. */
-export const PREVIOUS_ID_FIELD = 9;
+export const PREVIOUS_VERSION_ID_COLUMN = 9;
 /** The fields that locate the version's record: the segment's handle, and the record's number within that segment. */
-export const SEGMENT_HANDLE_FIELD = 10;
-export const RECORD_NUMBER_FIELD = 11;
+export const SEGMENT_HANDLE_COLUMN = 10;
+export const RECORD_NUMBER_COLUMN = 11;
 /** The fields for the value's offset in its segment, its length and its CRC-32. */
-export const VALUE_OFFSET_FIELD = 12;
-export const VALUE_LENGTH_FIELD = 13;
-export const CHECKSUM_FIELD = 14;
+export const VALUE_OFFSET_COLUMN = 12;
+export const VALUE_LENGTH_COLUMN = 13;
+export const CHECKSUM_COLUMN = 14;
 /** The field for the low 32 bits of the change number, which orders the changes of one revision. */
-export const CHANGE_NUMBER_FIELD = 15;
+export const CHANGE_NUMBER_COLUMN = 15;
 type Uint32Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
 
 export const ROW_BYTES = 64;
@@ -36,7 +37,7 @@ const LOG2_ROWS_PER_PAGE = 10;
 const ROW_IN_PAGE_MASK = (1 << LOG2_ROWS_PER_PAGE) - 1;
 
 /** Prefetch reads store their result here, so that the compiler does not remove them as dead code. */
-export const prefetchSink: Int32Array = new Int32Array(1);
+export const deadCodeEliminationGuard: Int32Array = new Int32Array(1);
 
 export class VersionTable {
   /** 64-bit and 32-bit views of the same pages. */
@@ -54,7 +55,7 @@ export class VersionTable {
   allocate(): VersionId {
     this.#count += 1;
     const id = this.#freeListHead === NO_VERSION ? this.#nextUnusedId++ : this.#freeListHead;
-    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS_ID_FIELD);
+    if (id === this.#freeListHead) this.#freeListHead = this.get(id, PREVIOUS_VERSION_ID_COLUMN);
     if (id >>> LOG2_ROWS_PER_PAGE === this.#float64Pages.length) {
       const page = new ArrayBuffer(ROW_BYTES << LOG2_ROWS_PER_PAGE);
       this.#float64Pages.push(new Float64Array(page));
@@ -64,33 +65,33 @@ export class VersionTable {
   }
 
   /** Allocates a tombstone that replaces the version `former`. The caller must set its location in a segment. */
-  allocateDeletion(former: VersionId, revision: number, ordinal: number): VersionId {
+  allocateTombstoneRow(former: VersionId, revision: number, ordinal: number): VersionId {
     const id = this.allocate();
     const page = this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array;
     const row = (id & ROW_IN_PAGE_MASK) << 4;
     for (let field = 0; field < ROW_BYTES / 4; field++) page[row | field] = 0;
-    page[row | KEY_REF_FIELD] = this.get(former, KEY_REF_FIELD);
-    page[row | PREVIOUS_ID_FIELD] = former;
-    page[row | CHANGE_NUMBER_FIELD] = ordinal;
-    this.setFloat64(id, MOD_REVISION_FIELD, revision);
+    page[row | KEY_REF_COLUMN] = this.get(former, KEY_REF_COLUMN);
+    page[row | PREVIOUS_VERSION_ID_COLUMN] = former;
+    page[row | CHANGE_NUMBER_COLUMN] = ordinal;
+    this.setFloat64(id, MOD_REVISION_COLUMN, revision);
     return id;
   }
 
   /** Allocates a row for an internal record, such as a block of stamps. `emptyKey` refers to the key "". */
-  allocateKeyless(emptyKey: number, modRevision: number, version: number): VersionId {
+  allocateRowForInternalRecord(emptyKey: number, modRevision: number, version: number): VersionId {
     const id = this.allocate();
-    this.setFloat64(id, MOD_REVISION_FIELD, modRevision);
-    this.setFloat64(id, CREATE_REVISION_FIELD, 0);
-    this.setFloat64(id, KEY_VERSION_FIELD, version);
+    this.setFloat64(id, MOD_REVISION_COLUMN, modRevision);
+    this.setFloat64(id, CREATE_REVISION_COLUMN, 0);
+    this.setFloat64(id, VERSION_COUNTER_COLUMN, version);
     this.setLease(id, NO_LEASE);
-    this.set(id, KEY_REF_FIELD, emptyKey);
-    this.set(id, PREVIOUS_ID_FIELD, NO_VERSION);
+    this.set(id, KEY_REF_COLUMN, emptyKey);
+    this.set(id, PREVIOUS_VERSION_ID_COLUMN, NO_VERSION);
     return id;
   }
 
   free(id: VersionId): void {
-    this.setFloat64(id, MOD_REVISION_FIELD, 0);
-    this.set(id, PREVIOUS_ID_FIELD, this.#freeListHead);
+    this.setFloat64(id, MOD_REVISION_COLUMN, 0);
+    this.set(id, PREVIOUS_VERSION_ID_COLUMN, this.#freeListHead);
     this.#freeListHead = id;
     this.#count -= 1;
   }
@@ -106,7 +107,7 @@ export class VersionTable {
       value;
   }
 
-  getFloat64(id: VersionId, field: Float64Field): number {
+  getFloat64(id: VersionId, field: Float64Column): number {
     const value = (this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array)[
       ((id & ROW_IN_PAGE_MASK) << 3) | field
     ] as number;
@@ -114,31 +115,31 @@ export class VersionTable {
     return value <= 0x7fffffff ? value | 0 : value;
   }
 
-  setFloat64(id: VersionId, field: Float64Field, value: number): void {
+  setFloat64(id: VersionId, field: Float64Column, value: number): void {
     (this.#float64Pages[id >>> LOG2_ROWS_PER_PAGE] as Float64Array)[((id & ROW_IN_PAGE_MASK) << 3) | field] =
       value;
   }
 
   /** Prefetches a row into the CPU cache. The result only keeps the read from being optimized away. */
-  prefetch(id: VersionId): number {
-    return this.get(id, LEASE_HIGH_FIELD) ^ this.get(id, VALUE_LENGTH_FIELD);
+  readToWarmCpuCache(id: VersionId): number {
+    return this.get(id, LEASE_ID_HIGH_BITS_COLUMN) ^ this.get(id, VALUE_LENGTH_COLUMN);
   }
 
   /** Returns false for NO_VERSION and for a deletion. */
-  isLive(id: VersionId): boolean {
-    return id !== NO_VERSION && this.getFloat64(id, KEY_VERSION_FIELD) !== 0;
+  versionHasValue(id: VersionId): boolean {
+    return id !== NO_VERSION && this.getFloat64(id, VERSION_COUNTER_COLUMN) !== 0;
   }
 
   lease(id: VersionId): LeaseId {
     const page = this.#uint32Pages[id >>> LOG2_ROWS_PER_PAGE] as Uint32Array;
-    const low = page[((id & ROW_IN_PAGE_MASK) << 4) | LEASE_LOW_FIELD] as number;
-    const high = page[((id & ROW_IN_PAGE_MASK) << 4) | LEASE_HIGH_FIELD] as number;
+    const low = page[((id & ROW_IN_PAGE_MASK) << 4) | LEASE_ID_LOW_BITS_COLUMN] as number;
+    const high = page[((id & ROW_IN_PAGE_MASK) << 4) | LEASE_ID_HIGH_BITS_COLUMN] as number;
     return low === 0 && high === 0 ? NO_LEASE : (BigInt(high | 0) << 32n) | BigInt(low);
   }
 
   setLease(id: VersionId, lease: LeaseId): void {
     const isNone = lease === NO_LEASE;
-    this.set(id, LEASE_LOW_FIELD, isNone ? 0 : Number(lease & 0xffffffffn) | 0);
-    this.set(id, LEASE_HIGH_FIELD, isNone ? 0 : Number(lease >> 32n));
+    this.set(id, LEASE_ID_LOW_BITS_COLUMN, isNone ? 0 : Number(lease & 0xffffffffn) | 0);
+    this.set(id, LEASE_ID_HIGH_BITS_COLUMN, isNone ? 0 : Number(lease >> 32n));
   }
 }

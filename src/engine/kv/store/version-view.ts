@@ -2,13 +2,13 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
 import { readValueOf, type StoreTables } from "./stored-version.ts";
 import {
-  CHECKSUM_FIELD,
-  CREATE_REVISION_FIELD,
-  KEY_REF_FIELD,
-  VALUE_LENGTH_FIELD,
-  MOD_REVISION_FIELD,
-  KEY_VERSION_FIELD,
-  prefetchSink,
+  CHECKSUM_COLUMN,
+  CREATE_REVISION_COLUMN,
+  KEY_REF_COLUMN,
+  VALUE_LENGTH_COLUMN,
+  MOD_REVISION_COLUMN,
+  VERSION_COUNTER_COLUMN,
+  deadCodeEliminationGuard,
   type VersionId,
 } from "./version-table.ts";
 
@@ -39,15 +39,15 @@ export class VersionView implements KeyVersionWithoutValue {
 
   moveTo(id: VersionId): this {
     const { keys, versions } = this.#tables;
-    const key = versions.get(id, KEY_REF_FIELD);
+    const key = versions.get(id, KEY_REF_COLUMN);
     this.key.bytes = keys.bufferOf(key);
-    this.key.start = keys.startOf(key);
+    this.key.start = keys.keyOffsetInBuffer(key);
     this.key.length = keys.lengthOf(key);
-    this.createRevision = versions.getFloat64(id, CREATE_REVISION_FIELD);
-    this.modRevision = versions.getFloat64(id, MOD_REVISION_FIELD);
-    this.version = versions.getFloat64(id, KEY_VERSION_FIELD);
+    this.createRevision = versions.getFloat64(id, CREATE_REVISION_COLUMN);
+    this.modRevision = versions.getFloat64(id, MOD_REVISION_COLUMN);
+    this.version = versions.getFloat64(id, VERSION_COUNTER_COLUMN);
     this.lease = versions.lease(id);
-    this.valueLength = versions.get(id, VALUE_LENGTH_FIELD);
+    this.valueLength = versions.get(id, VALUE_LENGTH_COLUMN);
     this.id = id;
     return this;
   }
@@ -59,14 +59,14 @@ export class VersionView implements KeyVersionWithoutValue {
   prefetch(ids: ArrayLike<VersionId>, start: number, end: number): void {
     const { keys, versions } = this.#tables;
     let fetched = 0;
-    for (let at = start; at < end; at++) fetched ^= versions.prefetch(ids[at] as VersionId);
+    for (let at = start; at < end; at++) fetched ^= versions.readToWarmCpuCache(ids[at] as VersionId);
     for (let at = start; at < end; at++)
-      fetched ^= keys.prefetch(versions.get(ids[at] as VersionId, KEY_REF_FIELD));
-    prefetchSink[0] = fetched;
+      fetched ^= keys.readToWarmCpuCache(versions.get(ids[at] as VersionId, KEY_REF_COLUMN));
+    deadCodeEliminationGuard[0] = fetched;
   }
 
   valueChecksum(): number {
-    return this.#tables.versions.get(this.id, CHECKSUM_FIELD);
+    return this.#tables.versions.get(this.id, CHECKSUM_COLUMN);
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {

@@ -1,6 +1,6 @@
 import type { Revision } from "../key-version.ts";
 import type { StoreTuning } from "./tuning.ts";
-import type { ValueSegment } from "./value-segment.ts";
+import type { KeyValueSegment } from "./value-segment.ts";
 
 /** A segment is garbage-collected when this fraction of it is dead, so segments take at most 1.5 times their live bytes. */
 const MIN_DEAD_FRACTION_FOR_GC = 1 / 3;
@@ -10,7 +10,7 @@ const MAX_SMALL_SEGMENTS = 8;
  * A segment that still holds uncompacted history is collected only if its dead bytes reach this fraction of the store's
  * live bytes. Waiting is usually cheaper, because a compaction will soon free more of its records.
  */
-const MIN_DEAD_FRACTION_OF_STORE = 1 / 16;
+const MIN_STORE_FRACTION_FOR_EARLY_GC = 1 / 16;
 
 /** The segment that is being garbage-collected. */
 export interface GcVictim {
@@ -18,7 +18,7 @@ export interface GcVictim {
   /** The number of the next record to move. */
   nextRecordToMove: number;
   /** The handle of the new segment to which the uncompacted history is moved, or -1 until that segment is needed. */
-  replacementHandle: number;
+  replacementSegmentHandle: number;
   /** How many damaged values were replaced by intact copies. */
   repairedValueCount: number;
 }
@@ -27,12 +27,12 @@ export interface GcVictim {
  * Chooses the next segment to garbage-collect, preferring a damaged one. Returns [handle, segment], or undefined if no
  * segment is worth collecting.
  */
-export function chooseVictim(
-  segments: ReadonlyMap<number, ValueSegment>,
+export function chooseSegmentForGc(
+  segments: ReadonlyMap<number, KeyValueSegment>,
   allLiveBytes: number,
   historyStart: Revision,
   tuning: StoreTuning,
-): [number, ValueSegment] | undefined {
+): [number, KeyValueSegment] | undefined {
   const smallBytes = tuning.segmentBytes / 8;
   const old = [...segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
   const small = old.filter(([, { isSealed, byteLength }]) => isSealed && byteLength < smallBytes);
@@ -43,7 +43,7 @@ export function chooseVictim(
     const hasHistory = lastRevision >= historyStart;
     if (
       hasHistory &&
-      byteLength - liveBytes < Math.max(smallBytes, MIN_DEAD_FRACTION_OF_STORE * allLiveBytes)
+      byteLength - liveBytes < Math.max(smallBytes, MIN_STORE_FRACTION_FOR_EARLY_GC * allLiveBytes)
     )
       continue;
     const share = 1 - liveBytes / byteLength;

@@ -5,8 +5,8 @@
 
 /** The field number of `header`, which is the same in every response. */
 export const HEADER_FIELD = 1;
-export const RESPONSE_HEADER = { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 } as const;
-export const KEY_VALUE = {
+export const RESPONSE_HEADER_FIELDS = { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 } as const;
+export const KEY_VALUE_FIELDS = {
   key: 1,
   create_revision: 2,
   mod_revision: 3,
@@ -14,8 +14,8 @@ export const KEY_VALUE = {
   value: 5,
   lease: 6,
 } as const;
-export const EVENT = { type: 1, kv: 2, prev_kv: 3 } as const;
-export const RANGE_REQUEST = {
+export const EVENT_FIELDS = { type: 1, kv: 2, prev_kv: 3 } as const;
+export const RANGE_REQUEST_FIELDS = {
   key: 1,
   range_end: 2,
   limit: 3,
@@ -30,9 +30,9 @@ export const RANGE_REQUEST = {
   min_create_revision: 12,
   max_create_revision: 13,
 } as const;
-export const RANGE_RESPONSE = { kvs: 2, more: 3, count: 4 } as const;
-export const RANGE_STREAM_RESPONSE = { range_response: 1 } as const;
-export const PUT_REQUEST = {
+export const RANGE_RESPONSE_FIELDS = { kvs: 2, more: 3, count: 4 } as const;
+export const RANGE_STREAM_RESPONSE_FIELDS = { range_response: 1 } as const;
+export const PUT_REQUEST_FIELDS = {
   key: 1,
   value: 2,
   lease: 3,
@@ -40,10 +40,10 @@ export const PUT_REQUEST = {
   ignore_value: 5,
   ignore_lease: 6,
 } as const;
-export const PUT_RESPONSE = { prev_kv: 2 } as const;
-export const DELETE_RANGE_REQUEST = { key: 1, range_end: 2, prev_kv: 3 } as const;
-export const DELETE_RANGE_RESPONSE = { deleted: 2, prev_kvs: 3 } as const;
-export const COMPARE = {
+export const PUT_RESPONSE_FIELDS = { prev_kv: 2 } as const;
+export const DELETE_RANGE_REQUEST_FIELDS = { key: 1, range_end: 2, prev_kv: 3 } as const;
+export const DELETE_RANGE_RESPONSE_FIELDS = { deleted: 2, prev_kvs: 3 } as const;
+export const COMPARE_FIELDS = {
   result: 1,
   target: 2,
   key: 3,
@@ -54,10 +54,10 @@ export const COMPARE = {
   lease: 8,
   range_end: 64,
 } as const;
-export const TXN_REQUEST = { compare: 1, success: 2, failure: 3 } as const;
-export const TXN_RESPONSE = { succeeded: 2, responses: 3 } as const;
-export const WATCH_REQUEST = { create_request: 1, cancel_request: 2, progress_request: 3 } as const;
-export const WATCH_CREATE_REQUEST = {
+export const TXN_REQUEST_FIELDS = { compare: 1, success: 2, failure: 3 } as const;
+export const TXN_RESPONSE_FIELDS = { succeeded: 2, responses: 3 } as const;
+export const WATCH_REQUEST_FIELDS = { create_request: 1, cancel_request: 2, progress_request: 3 } as const;
+export const WATCH_CREATE_REQUEST_FIELDS = {
   key: 1,
   range_end: 2,
   start_revision: 3,
@@ -67,8 +67,8 @@ export const WATCH_CREATE_REQUEST = {
   watch_id: 7,
   fragment: 8,
 } as const;
-export const WATCH_CANCEL_REQUEST = { watch_id: 1 } as const;
-export const WATCH_RESPONSE = {
+export const WATCH_CANCEL_REQUEST_FIELDS = { watch_id: 1 } as const;
+export const WATCH_RESPONSE_FIELDS = {
   watch_id: 2,
   created: 3,
   canceled: 4,
@@ -77,6 +77,6 @@ export const WATCH_RESPONSE = {
   fragment: 7,
   events: 11,
 } as const;
-export const LEASE_KEEP_ALIVE_REQUEST = { ID: 1 } as const;
-export const LEASE_KEEP_ALIVE_RESPONSE = { ID: 2, TTL: 3 } as const;
-export const SNAPSHOT_RESPONSE = { remaining_bytes: 2, blob: 3, version: 4 } as const;
+export const LEASE_KEEP_ALIVE_REQUEST_FIELDS = { ID: 1 } as const;
+export const LEASE_KEEP_ALIVE_RESPONSE_FIELDS = { ID: 2, TTL: 3 } as const;
+export const SNAPSHOT_RESPONSE_FIELDS = { remaining_bytes: 2, blob: 3, version: 4 } as const;

@@ -4,7 +4,7 @@
  */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { positionOfLowest, radixSortPositions } from "../sorting.ts";
+import { positionOfLowest, radixSortArrayIndexes } from "../sorting.ts";
 import type { WorkBudget, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type IncludedFields, type VersionIds } from "../store/version-list.ts";
@@ -63,7 +63,7 @@ export function* readRange(
     const positions =
       shown === 1
         ? [yield* positionOfLowest(all.length, numberAt, pace)]
-        : yield* radixSortPositions(all.length, numberAt, pace);
+        : yield* radixSortArrayIndexes(all.length, numberAt, pace);
     ids = all.slice(0, shown);
     for (let at = 0; at < shown; at++) ids[at] = all[positions[at] as number] as VersionId;
   }

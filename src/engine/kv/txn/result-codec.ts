@@ -3,17 +3,17 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
-import { NO_LEASE, type LeaseId, type LiveVersion } from "../key-version.ts";
+import { NO_LEASE, type LeaseId, type KeyVersionWithValue } from "../key-version.ts";
 import type { EncodableVersion } from "../store/store-reader.ts";
 import type { IncludedFields, VersionList } from "../store/version-list.ts";
 import {
-  DELETE_RANGE_RESPONSE,
+  DELETE_RANGE_RESPONSE_FIELDS,
   HEADER_FIELD,
-  KEY_VALUE,
-  PUT_RESPONSE,
-  RANGE_RESPONSE,
-  RESPONSE_HEADER,
-  TXN_RESPONSE,
+  KEY_VALUE_FIELDS,
+  PUT_RESPONSE_FIELDS,
+  RANGE_RESPONSE_FIELDS,
+  RESPONSE_HEADER_FIELDS,
+  TXN_RESPONSE_FIELDS,
 } from "./etcd-fields.ts";
 import { REQUEST_OP_FIELDS } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
@@ -26,22 +26,22 @@ const writer = new MessageWriter();
 /** Encodes an operation's result as an etcd response. The header is omitted, because it differs between members. */
 export function encodeResult(result: OperationResult): Buffer {
   writer.clear();
-  writeResult(writer, result);
+  writeResponseFields(writer, result);
   return writer.toBuffer(0);
 }
 
 /** Writes etcd's response without its header. `isAlone` disables read-ahead for single keys. */
-export function writeResult(out: MessageWriter, result: OperationResult, isAlone = true): void {
+export function writeResponseFields(out: MessageWriter, result: OperationResult, isAlone = true): void {
   switch (result.kind) {
     case "put":
-      return writeVersions(out, PUT_RESPONSE.prev_kv, result.former, isAlone);
+      return writeVersions(out, PUT_RESPONSE_FIELDS.prev_kv, result.former, isAlone);
     case "delete":
-      writeVersions(out, DELETE_RANGE_RESPONSE.prev_kvs, result.former, isAlone);
-      return out.writeField(DELETE_RANGE_RESPONSE.deleted, result.count);
+      writeVersions(out, DELETE_RANGE_RESPONSE_FIELDS.prev_kvs, result.former, isAlone);
+      return out.writeField(DELETE_RANGE_RESPONSE_FIELDS.deleted, result.count);
     case "range":
-      out.writeField(RANGE_RESPONSE.count, result.count);
-      out.writeField(RANGE_RESPONSE.more, Number(result.more));
-      return writeVersions(out, RANGE_RESPONSE.kvs, result.versions, isAlone);
+      out.writeField(RANGE_RESPONSE_FIELDS.count, result.count);
+      out.writeField(RANGE_RESPONSE_FIELDS.more, Number(result.more));
+      return writeVersions(out, RANGE_RESPONSE_FIELDS.kvs, result.versions, isAlone);
     case "transaction":
       for (let at = result.results.length - 1; at >= 0; at--)
         writeResponseOp(
@@ -49,7 +49,7 @@ export function writeResult(out: MessageWriter, result: OperationResult, isAlone
           result.results[at] as OperationResult,
           isAlone && result.results.length <= MAX_OPS_WITHOUT_READ_AHEAD,
         );
-      return out.writeField(TXN_RESPONSE.succeeded, Number(result.succeeded));
+      return out.writeField(TXN_RESPONSE_FIELDS.succeeded, Number(result.succeeded));
     default:
       return unreachable(result);
   }
@@ -58,51 +58,53 @@ export function writeResult(out: MessageWriter, result: OperationResult, isAlone
 /** Writes one result of a transaction as a ResponseOp. */
 export function writeResponseOp(out: MessageWriter, result: OperationResult, isAlone: boolean): void {
   const before = out.byteLength;
-  writeResult(out, result, isAlone);
+  writeResponseFields(out, result, isAlone);
   const beforeHeader = out.byteLength;
   // A nested transaction has an empty response header, as in etcd.
-  if (result.kind !== "transaction") out.writeField(RESPONSE_HEADER.revision, result.revision);
+  if (result.kind !== "transaction") out.writeField(RESPONSE_HEADER_FIELDS.revision, result.revision);
   out.prependFieldHeader(HEADER_FIELD, beforeHeader);
   out.prependFieldHeader(REQUEST_OP_FIELDS[result.kind], before);
-  out.prependFieldHeader(TXN_RESPONSE.responses, before);
+  out.prependFieldHeader(TXN_RESPONSE_FIELDS.responses, before);
 }
 
 /** Encodes a result as a string. Returns null, without reading any value, if it would exceed `maxBytes`. */
 export function encodeResultIfFits(result: OperationResult, maxBytes: number): ByteString | null {
   if (encodedResultSize(result, maxBytes) > maxBytes) return null;
   writer.clear();
-  writeResult(writer, result);
-  return writer.buffer.toString("latin1", writer.startOffset);
+  writeResponseFields(writer, result);
+  return writer.buffer.toString("latin1", writer.messageStartOffset);
 }
 
 /** Computes a result's encoded size without reading any value. Stops counting once the size exceeds `maxBytes`. */
 export function encodedResultSize(result: OperationResult, maxBytes: number): number {
   if (result.kind === "transaction") {
-    let bytes = varintFieldBytes(Number(result.succeeded));
+    let bytes = varintFieldSize(Number(result.succeeded));
     for (let at = 0; at < result.results.length && bytes <= maxBytes; at++)
-      bytes += responseOpBytes(result.results[at] as OperationResult, maxBytes - bytes);
+      bytes += encodedResponseOpSize(result.results[at] as OperationResult, maxBytes - bytes);
     return bytes;
   }
-  let bytes = result.kind === "put" ? 0 : varintFieldBytes(result.count);
-  if (result.kind === "range") bytes += varintFieldBytes(Number(result.more));
+  let bytes = result.kind === "put" ? 0 : varintFieldSize(result.count);
+  if (result.kind === "range") bytes += varintFieldSize(Number(result.more));
   const list = result.kind === "range" ? result.versions : result.former;
   // Each version takes at least one byte, so a list this long cannot fit. Returning early avoids evaluating a lazy
   // list.
   if (list.length > maxBytes) return list.length;
   for (let at = 0; at < list.length && bytes <= maxBytes; at++)
-    bytes += keyValueFieldBytes(list.view(at), list.includedFields);
+    bytes += keyValueFieldSize(list.keyVersionViewAt(at), list.includedFields);
   return bytes;
 }
 
 /** Computes the encoded size of a ResponseOp. Stops counting once the size exceeds `maxBytes`. */
-export function responseOpBytes(result: OperationResult, maxBytes: number): number {
-  const header = fieldBytes(result.kind === "transaction" ? 0 : varintFieldBytes(result.revision));
-  return fieldBytes(fieldBytes(header + encodedResultSize(result, maxBytes)));
+export function encodedResponseOpSize(result: OperationResult, maxBytes: number): number {
+  const header = lengthDelimitedFieldSize(
+    result.kind === "transaction" ? 0 : varintFieldSize(result.revision),
+  );
+  return lengthDelimitedFieldSize(lengthDelimitedFieldSize(header + encodedResultSize(result, maxBytes)));
 }
 
 /** Returns every list of key versions in a result, including those of nested transactions. */
-export function versionListsIn(result: OperationResult): readonly VersionList[] {
-  if (result.kind === "transaction") return result.results.flatMap(versionListsIn);
+export function keyVersionListsIn(result: OperationResult): readonly VersionList[] {
+  if (result.kind === "transaction") return result.results.flatMap(keyVersionListsIn);
   return [result.kind === "range" ? result.versions : result.former];
 }
 
@@ -112,14 +114,14 @@ function writeVersions(out: MessageWriter, field: number, versions: VersionList,
     writeKeyValueField(
       out,
       field,
-      versions.view(at),
+      versions.keyVersionViewAt(at),
       versions.includedFields,
       isAlone && versions.length === 1,
     );
 }
 
 /** Encodes a version as an etcd KeyValue in the protobuf field `field`. */
-export function encodeKeyValueField(field: number, version: LiveVersion): Buffer {
+export function encodeKeyValueField(field: number, version: KeyVersionWithValue): Buffer {
   writer.clear();
   writeKeyValueField(writer, field, version);
   return writer.toBuffer(0);
@@ -145,44 +147,44 @@ export function writeKeyValue(
   shown: IncludedFields,
   isAlone: boolean,
 ): void {
-  if (shown !== "keys" && version.lease !== NO_LEASE) out.writeField(KEY_VALUE.lease, version.lease);
+  if (shown !== "keys" && version.lease !== NO_LEASE) out.writeField(KEY_VALUE_FIELDS.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
     const at = out.reserve(version.valueLength);
     version.readValue(out.buffer, at, isAlone);
     out.writeInteger(version.valueLength);
-    out.writeInteger(bytesTag(KEY_VALUE.value));
+    out.writeInteger(bytesTag(KEY_VALUE_FIELDS.value));
   }
-  out.writeField(KEY_VALUE.version, version.version);
-  out.writeField(KEY_VALUE.mod_revision, version.modRevision);
-  out.writeField(KEY_VALUE.create_revision, version.createRevision);
+  out.writeField(KEY_VALUE_FIELDS.version, version.version);
+  out.writeField(KEY_VALUE_FIELDS.mod_revision, version.modRevision);
+  out.writeField(KEY_VALUE_FIELDS.create_revision, version.createRevision);
   const { key } = version;
-  if (typeof key === "string") out.writeField(KEY_VALUE.key, key);
-  else out.writeRangeField(KEY_VALUE.key, key);
+  if (typeof key === "string") out.writeField(KEY_VALUE_FIELDS.key, key);
+  else out.writeByteRangeField(KEY_VALUE_FIELDS.key, key);
 }
 
 /** Returns how many bytes `writeKeyValueField` writes. Assumes a field number up to 15, whose tag takes one byte. */
-export function keyValueFieldBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
-  return fieldBytes(keyValueBytes(version, shown));
+export function keyValueFieldSize(version: EncodableVersion, shown: IncludedFields = "all"): number {
+  return lengthDelimitedFieldSize(encodedKeyValueSize(version, shown));
 }
 
 /** Returns the size of a version when it is encoded as an etcd KeyValue. */
-export function keyValueBytes(version: EncodableVersion, shown: IncludedFields = "all"): number {
+export function encodedKeyValueSize(version: EncodableVersion, shown: IncludedFields = "all"): number {
   const { key, valueLength, createRevision, modRevision, lease } = version;
   const texts =
-    (key.length === 0 ? 0 : fieldBytes(key.length)) +
-    (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
+    (key.length === 0 ? 0 : lengthDelimitedFieldSize(key.length)) +
+    (shown !== "all" || valueLength === 0 ? 0 : lengthDelimitedFieldSize(valueLength));
   const numbers =
-    varintFieldBytes(createRevision) + varintFieldBytes(modRevision) + varintFieldBytes(version.version);
-  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseFieldBytes(lease));
+    varintFieldSize(createRevision) + varintFieldSize(modRevision) + varintFieldSize(version.version);
+  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseFieldSize(lease));
 }
 
 /** Returns the encoded size of a length-delimited protobuf field with `byteLength` bytes of content. */
-function fieldBytes(byteLength: number): number {
-  return Math.max(2, varintFieldBytes(byteLength)) + byteLength;
+function lengthDelimitedFieldSize(byteLength: number): number {
+  return Math.max(2, varintFieldSize(byteLength)) + byteLength;
 }
 
 /** Returns the encoded size of a varint field. The value 0 takes no bytes, because protobuf omits it. */
-function varintFieldBytes(value: number): number {
+function varintFieldSize(value: number): number {
   if (value === 0) return 0;
   if (value < 0) return 11;
   let bytes = 2;
@@ -190,8 +192,8 @@ function varintFieldBytes(value: number): number {
   return bytes;
 }
 
-function leaseFieldBytes(lease: LeaseId): number {
+function leaseFieldSize(lease: LeaseId): number {
   // Compare as bigints, because Number() could round an id up across a varint size boundary.
   if (lease >= 0x100_0000_0000_0000n) return 10;
-  return lease >= 0x2_0000_0000_0000n ? 9 : varintFieldBytes(Number(lease));
+  return lease >= 0x2_0000_0000_0000n ? 9 : varintFieldSize(Number(lease));
 }

@@ -10,10 +10,16 @@ import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import { DEFAULT_MAX_TXN_OPS } from "../commands/admission.ts";
-import { onlyKeyOf, singleKey, type KeyRange } from "../key-range.ts";
+import { onlyKeyOf, singleKeyRange, type KeyRange } from "../key-range.ts";
 import { NO_LEASE } from "../key-version.ts";
 import { MAX_TXN_NESTING } from "../log-rules.ts";
-import { COMPARE, DELETE_RANGE_REQUEST, PUT_REQUEST, RANGE_REQUEST, TXN_REQUEST } from "./etcd-fields.ts";
+import {
+  COMPARE_FIELDS,
+  DELETE_RANGE_REQUEST_FIELDS,
+  PUT_REQUEST_FIELDS,
+  RANGE_REQUEST_FIELDS,
+  TXN_REQUEST_FIELDS,
+} from "./etcd-fields.ts";
 import type {
   TxnComparison,
   DeleteOperation,
@@ -22,30 +28,36 @@ import type {
   RangeOperation,
   SortOrder,
   TxnOperation,
-  VersionField,
+  KeyValueFieldName,
 } from "./transaction.ts";
 
 /** The protobuf field number of each kind of operation. RequestOp and ResponseOp use the same numbers. */
 export const REQUEST_OP_FIELDS = { range: 1, put: 2, delete: 3, transaction: 4 } as const;
 
 const SORT_ORDERS: readonly SortOrder[] = ["none", "ascending", "descending"];
-const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision", "modRevision", "value"];
+const SORT_TARGETS: readonly KeyValueFieldName[] = [
+  "key",
+  "version",
+  "createRevision",
+  "modRevision",
+  "value",
+];
 const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 /** A Compare message has one operand field per target. They are numbered from here, in the order of `COMPARE_TARGETS`. */
-const FIRST_OPERAND_FIELD = COMPARE.version;
+const LOWEST_OPERAND_FIELD_NUMBER = COMPARE_FIELDS.version;
 
 /** etcd's `range_end` for "all keys from the start key on". */
 const UNBOUNDED_RANGE_END = "\0";
 
 /** Values longer than this stay views of the request, instead of being copied into a string. */
-const MAX_COPIED_VALUE_BYTES = 64;
+const MAX_BYTES_DECODED_AS_STRING = 64;
 
 const writer = new MessageWriter();
 
 export function keyRangeFromEtcd(key: ByteString, rangeEnd: ByteString): KeyRange {
-  if (rangeEnd === "") return singleKey(key);
+  if (rangeEnd === "") return singleKeyRange(key);
   return { start: key, end: rangeEnd === UNBOUNDED_RANGE_END ? null : rangeEnd };
 }
 
@@ -84,19 +96,21 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
   let minCreateRevision = 0;
   let maxCreateRevision = 0;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(RANGE_REQUEST.key)) key = cursor.readByteString();
-    else if (tag === bytesTag(RANGE_REQUEST.range_end)) rangeEnd = cursor.readByteString();
-    else if (tag === integerTag(RANGE_REQUEST.limit)) limit = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.revision)) revision = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.sort_order)) order = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.sort_target)) sortBy = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.serializable)) serializable = cursor.readInteger() !== 0;
-    else if (tag === integerTag(RANGE_REQUEST.keys_only)) keysOnly = cursor.readInteger() !== 0;
-    else if (tag === integerTag(RANGE_REQUEST.count_only)) countOnly = cursor.readInteger() !== 0;
-    else if (tag === integerTag(RANGE_REQUEST.min_mod_revision)) minModRevision = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.max_mod_revision)) maxModRevision = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.min_create_revision)) minCreateRevision = cursor.readInteger();
-    else if (tag === integerTag(RANGE_REQUEST.max_create_revision)) maxCreateRevision = cursor.readInteger();
+    if (tag === bytesTag(RANGE_REQUEST_FIELDS.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(RANGE_REQUEST_FIELDS.range_end)) rangeEnd = cursor.readByteString();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.limit)) limit = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.revision)) revision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.sort_order)) order = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.sort_target)) sortBy = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.serializable)) serializable = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.keys_only)) keysOnly = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.count_only)) countOnly = cursor.readInteger() !== 0;
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.min_mod_revision)) minModRevision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.max_mod_revision)) maxModRevision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.min_create_revision))
+      minCreateRevision = cursor.readInteger();
+    else if (tag === integerTag(RANGE_REQUEST_FIELDS.max_create_revision))
+      maxCreateRevision = cursor.readInteger();
     else cursor.skip(tag & 7);
   }
   return {
@@ -104,8 +118,8 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
     range: keyRangeFromEtcd(requireKey(key), rangeEnd),
     revision,
     limit,
-    order: sortOptionOf(SORT_ORDERS, order),
-    sortBy: sortOptionOf(SORT_TARGETS, sortBy),
+    order: decodeSortEnum(SORT_ORDERS, order),
+    sortBy: decodeSortEnum(SORT_TARGETS, sortBy),
     serializable,
     countOnly,
     keysOnly,
@@ -125,12 +139,12 @@ export function decodePut(cursor: MessageCursor): PutOperation {
   let keepsValue = false;
   let keepsLease = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(PUT_REQUEST.key)) key = cursor.readByteString();
-    else if (tag === bytesTag(PUT_REQUEST.value)) value = readValue(cursor);
-    else if (tag === integerTag(PUT_REQUEST.lease)) lease = cursor.readBigInt();
-    else if (tag === integerTag(PUT_REQUEST.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
-    else if (tag === integerTag(PUT_REQUEST.ignore_value)) keepsValue = cursor.readInteger() !== 0;
-    else if (tag === integerTag(PUT_REQUEST.ignore_lease)) keepsLease = cursor.readInteger() !== 0;
+    if (tag === bytesTag(PUT_REQUEST_FIELDS.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(PUT_REQUEST_FIELDS.value)) value = readValue(cursor);
+    else if (tag === integerTag(PUT_REQUEST_FIELDS.lease)) lease = cursor.readBigInt();
+    else if (tag === integerTag(PUT_REQUEST_FIELDS.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
+    else if (tag === integerTag(PUT_REQUEST_FIELDS.ignore_value)) keepsValue = cursor.readInteger() !== 0;
+    else if (tag === integerTag(PUT_REQUEST_FIELDS.ignore_lease)) keepsLease = cursor.readInteger() !== 0;
     else cursor.skip(tag & 7);
   }
   requireKey(key);
@@ -149,7 +163,7 @@ function readValue(cursor: MessageCursor): ByteString | ByteRange {
   const length = cursor.readInteger();
   const { bytes, offset: start } = cursor;
   cursor.advance(length);
-  return length > MAX_COPIED_VALUE_BYTES
+  return length > MAX_BYTES_DECODED_AS_STRING
     ? { bytes, start, length }
     : bytes.toString("latin1", start, cursor.offset);
 }
@@ -160,9 +174,10 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
   let rangeEnd = "";
   let wantsFormer = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(DELETE_RANGE_REQUEST.key)) key = cursor.readByteString();
-    else if (tag === bytesTag(DELETE_RANGE_REQUEST.range_end)) rangeEnd = cursor.readByteString();
-    else if (tag === integerTag(DELETE_RANGE_REQUEST.prev_kv)) wantsFormer = cursor.readInteger() !== 0;
+    if (tag === bytesTag(DELETE_RANGE_REQUEST_FIELDS.key)) key = cursor.readByteString();
+    else if (tag === bytesTag(DELETE_RANGE_REQUEST_FIELDS.range_end)) rangeEnd = cursor.readByteString();
+    else if (tag === integerTag(DELETE_RANGE_REQUEST_FIELDS.prev_kv))
+      wantsFormer = cursor.readInteger() !== 0;
     else cursor.skip(tag & 7);
   }
   return { kind: "delete", range: keyRangeFromEtcd(requireKey(key), rangeEnd), wantsFormer };
@@ -181,9 +196,9 @@ export function decodeTransaction(
   const success: MessageCursor[] = [];
   const failure: MessageCursor[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(TXN_REQUEST.compare)) compare.push(cursor.readMessage());
-    else if (tag === bytesTag(TXN_REQUEST.success)) success.push(cursor.readMessage());
-    else if (tag === bytesTag(TXN_REQUEST.failure)) failure.push(cursor.readMessage());
+    if (tag === bytesTag(TXN_REQUEST_FIELDS.compare)) compare.push(cursor.readMessage());
+    else if (tag === bytesTag(TXN_REQUEST_FIELDS.success)) success.push(cursor.readMessage());
+    else if (tag === bytesTag(TXN_REQUEST_FIELDS.failure)) failure.push(cursor.readMessage());
     else cursor.skip(tag & 7);
   }
   const left = maxOperations - Math.max(compare.length, success.length, failure.length);
@@ -208,15 +223,15 @@ function decodeComparison(cursor: MessageCursor): TxnComparison {
   let rangeEnd = "";
   const operands: TxnComparison["operand"][] = [0, 0, 0, "", NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === integerTag(COMPARE.result)) relation = cursor.readInteger();
-    else if (tag === integerTag(COMPARE.target)) target = cursor.readInteger();
-    else if (tag === bytesTag(COMPARE.key)) key = cursor.readByteString();
-    else if (tag === integerTag(COMPARE.version)) operands[0] = cursor.readInteger();
-    else if (tag === integerTag(COMPARE.create_revision)) operands[1] = cursor.readInteger();
-    else if (tag === integerTag(COMPARE.mod_revision)) operands[2] = cursor.readInteger();
-    else if (tag === bytesTag(COMPARE.value)) operands[3] = readValue(cursor);
-    else if (tag === integerTag(COMPARE.lease)) operands[4] = cursor.readBigInt();
-    else if (tag === bytesTag(COMPARE.range_end)) rangeEnd = cursor.readByteString();
+    if (tag === integerTag(COMPARE_FIELDS.result)) relation = cursor.readInteger();
+    else if (tag === integerTag(COMPARE_FIELDS.target)) target = cursor.readInteger();
+    else if (tag === bytesTag(COMPARE_FIELDS.key)) key = cursor.readByteString();
+    else if (tag === integerTag(COMPARE_FIELDS.version)) operands[0] = cursor.readInteger();
+    else if (tag === integerTag(COMPARE_FIELDS.create_revision)) operands[1] = cursor.readInteger();
+    else if (tag === integerTag(COMPARE_FIELDS.mod_revision)) operands[2] = cursor.readInteger();
+    else if (tag === bytesTag(COMPARE_FIELDS.value)) operands[3] = readValue(cursor);
+    else if (tag === integerTag(COMPARE_FIELDS.lease)) operands[4] = cursor.readBigInt();
+    else if (tag === bytesTag(COMPARE_FIELDS.range_end)) rangeEnd = cursor.readByteString();
     else cursor.skip(tag & 7);
   }
   const range = keyRangeFromEtcd(requireKey(key), rangeEnd);
@@ -228,7 +243,7 @@ function decodeComparison(cursor: MessageCursor): TxnComparison {
   return { range, field, relation: comparedWith, operand: operands[target] ?? 0 };
 }
 
-function sortOptionOf<Name>(names: readonly Name[], number: number): Name {
+function decodeSortEnum<Name>(names: readonly Name[], number: number): Name {
   const name = names[number];
   if (name === undefined) throw invalidArgumentError("invalid sort option");
   return name;
@@ -237,38 +252,38 @@ function sortOptionOf<Name>(names: readonly Name[], number: number): Name {
 /** Encodes an operation as a RequestOp. */
 export function encodeOperation(operation: KvOperation): Buffer {
   writer.clear();
-  writeOperation(writer, operation);
+  writeAsRequestOp(writer, operation);
   return writer.toBuffer(0);
 }
 
 /** Writes an operation as a RequestOp. */
-export function writeOperation(out: MessageWriter, operation: KvOperation): void {
+export function writeAsRequestOp(out: MessageWriter, operation: KvOperation): void {
   const before = out.byteLength;
-  writeRequest(out, operation);
+  writeOperationFields(out, operation);
   out.prependFieldHeader(REQUEST_OP_FIELDS[operation.kind], before);
 }
 
-function writeRequest(out: MessageWriter, operation: KvOperation): void {
+function writeOperationFields(out: MessageWriter, operation: KvOperation): void {
   switch (operation.kind) {
     case "put": {
       const { key, value, lease, wantsFormer } = operation;
-      out.writeField(PUT_REQUEST.ignore_lease, Number(lease === null));
-      out.writeField(PUT_REQUEST.ignore_value, Number(value === null));
-      out.writeField(PUT_REQUEST.prev_kv, Number(wantsFormer));
-      out.writeField(PUT_REQUEST.lease, lease ?? NO_LEASE);
-      if (typeof value === "string") out.writeField(PUT_REQUEST.value, value);
-      else if (value !== null) out.writeRangeField(PUT_REQUEST.value, value);
-      return out.writeField(PUT_REQUEST.key, key);
+      out.writeField(PUT_REQUEST_FIELDS.ignore_lease, Number(lease === null));
+      out.writeField(PUT_REQUEST_FIELDS.ignore_value, Number(value === null));
+      out.writeField(PUT_REQUEST_FIELDS.prev_kv, Number(wantsFormer));
+      out.writeField(PUT_REQUEST_FIELDS.lease, lease ?? NO_LEASE);
+      if (typeof value === "string") out.writeField(PUT_REQUEST_FIELDS.value, value);
+      else if (value !== null) out.writeByteRangeField(PUT_REQUEST_FIELDS.value, value);
+      return out.writeField(PUT_REQUEST_FIELDS.key, key);
     }
     case "delete":
-      out.writeField(DELETE_RANGE_REQUEST.prev_kv, Number(operation.wantsFormer));
-      return writeKeyRange(out, operation.range, DELETE_RANGE_REQUEST);
+      out.writeField(DELETE_RANGE_REQUEST_FIELDS.prev_kv, Number(operation.wantsFormer));
+      return writeKeyRangeFields(out, operation.range, DELETE_RANGE_REQUEST_FIELDS);
     case "range":
-      return writeRange(out, operation);
+      return writeRangeRequestFields(out, operation);
     case "transaction":
-      writeRepeatedField(out, TXN_REQUEST.failure, operation.failure, writeOperation);
-      writeRepeatedField(out, TXN_REQUEST.success, operation.success, writeOperation);
-      return writeRepeatedField(out, TXN_REQUEST.compare, operation.compare, writeComparison);
+      writeRepeatedField(out, TXN_REQUEST_FIELDS.failure, operation.failure, writeAsRequestOp);
+      writeRepeatedField(out, TXN_REQUEST_FIELDS.success, operation.success, writeAsRequestOp);
+      return writeRepeatedField(out, TXN_REQUEST_FIELDS.compare, operation.compare, writeComparison);
     default:
       return unreachable(operation);
   }
@@ -287,31 +302,31 @@ function writeRepeatedField<T>(
   }
 }
 
-function writeRange(out: MessageWriter, operation: RangeOperation): void {
-  out.writeField(RANGE_REQUEST.max_create_revision, operation.maxCreateRevision);
-  out.writeField(RANGE_REQUEST.min_create_revision, operation.minCreateRevision);
-  out.writeField(RANGE_REQUEST.max_mod_revision, operation.maxModRevision);
-  out.writeField(RANGE_REQUEST.min_mod_revision, operation.minModRevision);
-  out.writeField(RANGE_REQUEST.count_only, Number(operation.countOnly));
-  out.writeField(RANGE_REQUEST.keys_only, Number(operation.keysOnly));
-  out.writeField(RANGE_REQUEST.serializable, Number(operation.serializable));
-  out.writeField(RANGE_REQUEST.sort_target, SORT_TARGETS.indexOf(operation.sortBy));
-  out.writeField(RANGE_REQUEST.sort_order, SORT_ORDERS.indexOf(operation.order));
-  out.writeField(RANGE_REQUEST.revision, operation.revision);
-  out.writeField(RANGE_REQUEST.limit, operation.limit);
-  writeKeyRange(out, operation.range, RANGE_REQUEST);
+function writeRangeRequestFields(out: MessageWriter, operation: RangeOperation): void {
+  out.writeField(RANGE_REQUEST_FIELDS.max_create_revision, operation.maxCreateRevision);
+  out.writeField(RANGE_REQUEST_FIELDS.min_create_revision, operation.minCreateRevision);
+  out.writeField(RANGE_REQUEST_FIELDS.max_mod_revision, operation.maxModRevision);
+  out.writeField(RANGE_REQUEST_FIELDS.min_mod_revision, operation.minModRevision);
+  out.writeField(RANGE_REQUEST_FIELDS.count_only, Number(operation.countOnly));
+  out.writeField(RANGE_REQUEST_FIELDS.keys_only, Number(operation.keysOnly));
+  out.writeField(RANGE_REQUEST_FIELDS.serializable, Number(operation.serializable));
+  out.writeField(RANGE_REQUEST_FIELDS.sort_target, SORT_TARGETS.indexOf(operation.sortBy));
+  out.writeField(RANGE_REQUEST_FIELDS.sort_order, SORT_ORDERS.indexOf(operation.order));
+  out.writeField(RANGE_REQUEST_FIELDS.revision, operation.revision);
+  out.writeField(RANGE_REQUEST_FIELDS.limit, operation.limit);
+  writeKeyRangeFields(out, operation.range, RANGE_REQUEST_FIELDS);
 }
 
 function writeComparison(out: MessageWriter, { range, field, relation, operand }: TxnComparison): void {
   const target = COMPARE_TARGETS.indexOf(field);
-  writeKeyRange(out, range, COMPARE);
-  if (typeof operand === "object") out.writeRangeField(FIRST_OPERAND_FIELD + target, operand);
-  else out.writeField(FIRST_OPERAND_FIELD + target, operand);
-  out.writeField(COMPARE.target, target);
-  out.writeField(COMPARE.result, RELATIONS.indexOf(relation));
+  writeKeyRangeFields(out, range, COMPARE_FIELDS);
+  if (typeof operand === "object") out.writeByteRangeField(LOWEST_OPERAND_FIELD_NUMBER + target, operand);
+  else out.writeField(LOWEST_OPERAND_FIELD_NUMBER + target, operand);
+  out.writeField(COMPARE_FIELDS.target, target);
+  out.writeField(COMPARE_FIELDS.result, RELATIONS.indexOf(relation));
 }
 
-function writeKeyRange(
+function writeKeyRangeFields(
   out: MessageWriter,
   range: KeyRange,
   fields: Readonly<Record<"key" | "range_end", number>>,

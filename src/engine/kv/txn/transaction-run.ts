@@ -5,10 +5,10 @@
  *   2. Validate the operations of the chosen branches.
  *   3. Execute those operations in order. A range sees the changes of earlier operations.
  */
-import { defined, unreachable } from "../../../base/assert.ts";
+import { requireDefined, unreachable } from "../../../base/assert.ts";
 import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf } from "../key-range.ts";
-import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
+import { NO_LEASE, type KeyVersionWithValue, type Revision } from "../key-version.ts";
 import { exceedsLegacyResultLimit } from "../legacy/result-size.ts";
 import {
   shouldReadLazily,
@@ -18,8 +18,8 @@ import {
   revisionRefusal,
 } from "./range-read.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
-import { DamagedValue, isIntactCopy } from "../damaged-values.ts";
-import type { LostValue } from "../store/segment-set.ts";
+import { DamagedValueError, isIntactCopy } from "../damaged-values.ts";
+import type { FillerForLostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { compareValue } from "../store/stored-version.ts";
 import { VersionList } from "../store/version-list.ts";
@@ -57,11 +57,11 @@ export type TransactionOutcome =
 interface ChosenBranch {
   readonly kind: "decided";
   readonly succeeded: boolean;
-  readonly operations: readonly ChosenOperation[];
+  readonly operations: readonly OperationInChosenBranch[];
 }
 
 type NonTxnOperation = Exclude<KvOperation, TxnOperation>;
-type ChosenOperation = NonTxnOperation | ChosenBranch;
+type OperationInChosenBranch = NonTxnOperation | ChosenBranch;
 
 /** Runs a transaction. Its changes go into the next revision, and the caller must `commit` them. */
 export function* runTransaction(run: TxnContext, transaction: TxnOperation): Steps<TransactionOutcome> {
@@ -86,13 +86,13 @@ export function* runTransaction(run: TxnContext, transaction: TxnOperation): Ste
         operations.some(mayReturnManyKeys) &&
         (yield* countResultKeys(run, operations)) > maxResultKeys;
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
-  if (operations.length > 1) store.counts.transactions += 1;
+  if (operations.length > 1) store.counts.multiOperationTxnCount += 1;
   for (const { kind } of operations) if (kind === "range") store.counts.rangeReads += 1;
   return { kind: "done", result: yield* executeBranch(run, decided, operations) };
 }
 
 /** Evaluates a transaction's comparisons, and returns the operations that would run. Does not change the store. */
-export function* chosenOperations(
+export function* operationsThatWouldRun(
   run: TxnContext,
   transaction: TxnOperation,
 ): Steps<readonly NonTxnOperation[]> {
@@ -119,11 +119,11 @@ function* chooseBranch(run: TxnContext, { compare, success, failure }: TxnOperat
         comparison.field === "value"
           ? yield* valueComparisonHolds(run, version, comparison)
           : comparisonHolds(version, comparison);
-      if (run.workBudget.spend(comparisonCost(version, comparison))) yield;
+      if (run.workBudget.chargeAndCheckExhausted(comparisonCost(version, comparison))) yield;
     }
     if (!succeeded) break;
   }
-  const operations: ChosenOperation[] = [];
+  const operations: OperationInChosenBranch[] = [];
   for (const operation of succeeded ? success : failure) {
     operations.push(operation.kind === "transaction" ? yield* chooseBranch(run, operation) : operation);
   }
@@ -142,7 +142,7 @@ function* comparisonHoldsForRange(run: TxnContext, comparison: TxnComparison): S
       if (!isMatch) return false;
     }
     isEmpty &&= version === null;
-    if (workBudget.spend(comparisonCost(version, comparison))) yield;
+    if (workBudget.chargeAndCheckExhausted(comparisonCost(version, comparison))) yield;
   }
   return !isEmpty || comparisonHolds(null, comparison);
 }
@@ -153,7 +153,7 @@ function* comparisonHoldsForRange(run: TxnContext, comparison: TxnComparison): S
  */
 function* valueComparisonHolds(
   run: TxnContext,
-  version: LiveVersion | null,
+  version: KeyVersionWithValue | null,
   comparison: TxnComparison,
 ): Steps<boolean> {
   const { relation, operand } = comparison;
@@ -161,7 +161,7 @@ function* valueComparisonHolds(
     try {
       return comparisonHolds(version, comparison);
     } catch (error) {
-      const isLost = error instanceof DamagedValue && error.hasCopySearchFailed;
+      const isLost = error instanceof DamagedValueError && error.hasIntactCopySearchFailed;
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
         return (
           isIntactCopy(
@@ -179,21 +179,24 @@ function* valueComparisonHolds(
  * Returns `error` if it is a damaged value worth waiting for, and otherwise rethrows it. A transaction that writes
  * waits even if no intact copy was found, because failing on only this member would make the members diverge.
  */
-function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValue {
+function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValueError {
   if (
-    error instanceof DamagedValue &&
-    (error.mayBeRepaired || (writer !== undefined && error.hasCopySearchFailed))
+    error instanceof DamagedValueError &&
+    (error.isRepairStillPossible || (writer !== undefined && error.hasIntactCopySearchFailed))
   )
     return error;
   throw error;
 }
 
 /** Returns the work of a comparison in units of one key read, which `WorkBudget` uses to decide when to yield. */
-function comparisonCost(version: LiveVersion | null, { field }: TxnComparison): number {
+function comparisonCost(version: KeyVersionWithValue | null, { field }: TxnComparison): number {
   return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_WORK_UNIT : 1;
 }
 
-function comparisonHolds(version: LiveVersion | null, { field, relation, operand }: TxnComparison): boolean {
+function comparisonHolds(
+  version: KeyVersionWithValue | null,
+  { field, relation, operand }: TxnComparison,
+): boolean {
   if (version === null && field === "value") return false;
   if (version === null || field !== "value")
     return satisfiesRelation(
@@ -286,7 +289,8 @@ function* executeBranch(
       results.push(put(store, requireWriter(run), operation, value));
       // Puts with `ignore_value` rewrite the old value, so a small request can buffer a lot of data. Yield so that the
       // data can be flushed to disk.
-      if (operation.value === null && workBudget.spend(value.length / BYTES_PER_WORK_UNIT)) yield;
+      if (operation.value === null && workBudget.chargeAndCheckExhausted(value.length / BYTES_PER_WORK_UNIT))
+        yield;
     } else if (operation.kind === "delete") {
       const former: VersionId[] = [];
       let count = 0;
@@ -295,22 +299,23 @@ function* executeBranch(
         if (operation.wantsFormer) former.push(id);
       };
       const [{ range }, changed] = [operation, requireWriter(run)];
-      if (!changed.tryFastDelete(range, deleted)) yield* changed.deleteRange(range, workBudget, deleted);
+      if (!changed.deleteIfSingleKeyOrEmpty(range, deleted))
+        yield* changed.deleteRange(range, workBudget, deleted);
       results.push({
         kind: "delete",
-        revision: changed.pendingRevision,
+        revision: changed.revisionIfCommitted,
         count,
         former: new VersionList(store, former),
       });
     } else if (operation.sortBy === "value" && writer !== undefined)
       results.push(yield* readSortedByValue(run, operation));
     else {
-      const present = writer?.pendingRevision ?? readRevision;
+      const present = writer?.revisionIfCommitted ?? readRevision;
       results.push(
         readSingleKey(store, operation, present) ?? (yield* executeRange(run, operation, present, all)),
       );
     }
-    if (workBudget.spend(4)) yield;
+    if (workBudget.chargeAndCheckExhausted(4)) yield;
   }
   return { kind: "transaction", succeeded, results };
 }
@@ -335,19 +340,19 @@ function executeRange(
 }
 
 function requireWriter({ writer }: TxnContext): StoreWriter {
-  return defined(writer, "only an entry of the log changes the store");
+  return requireDefined(writer, "only an entry of the log changes the store");
 }
 
 function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<OperationResult> {
   for (;;) {
     try {
-      return yield* readRange(run.store, operation, requireWriter(run).pendingRevision, run.workBudget);
+      return yield* readRange(run.store, operation, requireWriter(run).revisionIfCommitted, run.workBudget);
     } catch (error) {
-      if (error instanceof DamagedValue && error.isLossAccepted) {
+      if (error instanceof DamagedValueError && error.mayApplyLogWithoutRepair) {
         // A value in the range is lost, so the range cannot be sorted by value. Return the whole range in key order
         // instead, so that the transaction's writes still apply. Only the response fails, when it reads the lost value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
-        return yield* readRange(run.store, unsorted, requireWriter(run).pendingRevision, run.workBudget);
+        return yield* readRange(run.store, unsorted, requireWriter(run).revisionIfCommitted, run.workBudget);
       }
       yield damagedValueToAwait(run, error);
     }
@@ -358,17 +363,17 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
  * Returns the current value for a put with `ignore_value`. If the value is damaged, waits for its repair. If it is lost
  * for good, returns a placeholder.
  */
-function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
+function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | FillerForLostValue> {
   for (;;) {
     const version = store.getAtRevision(key, Infinity);
     const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
     try {
       version?.readValue(bytes, 0, true);
-      store.counts.rewrittenValueBytes += bytes.length;
+      store.counts.bytesCopiedByIgnoreValuePuts += bytes.length;
       return { bytes, start: 0, length: bytes.length };
     } catch (error) {
-      if (!(error instanceof DamagedValue) || error.copySearchState === "abandoned") throw error;
-      if (error.copySearchState === "lost")
+      if (!(error instanceof DamagedValueError) || error.intactCopySearchState === "abandoned") throw error;
+      if (error.intactCopySearchState === "lost")
         return { bytes: bytes.fill(0), start: 0, length: bytes.length, lost: error };
       yield error;
     }
@@ -379,14 +384,14 @@ function put(
   store: StoreReader,
   writer: StoreWriter,
   { key, lease, wantsFormer }: PutOperation,
-  value: ByteString | ByteRange | LostValue,
+  value: ByteString | ByteRange | FillerForLostValue,
 ): PutResult {
   const former = wantsFormer || lease === null ? store.getAtRevision(key, Infinity) : null;
   writer.put(key, value, lease ?? former?.lease ?? NO_LEASE);
   const ids = wantsFormer && former !== null ? [former.id] : [];
   return {
     kind: "put",
-    revision: writer.pendingRevision,
+    revision: writer.revisionIfCommitted,
     former: new VersionList(store, ids),
   };
 }

@@ -47,7 +47,7 @@ export interface RangeOperation {
   /** The maximum number of keys, or 0 for no limit. */
   readonly limit: number;
   readonly order: SortOrder;
-  readonly sortBy: VersionField;
+  readonly sortBy: KeyValueFieldName;
   readonly countOnly: boolean;
   /** The server may answer from its own state, which may be out of date. */
   readonly serializable: boolean;
@@ -61,7 +61,7 @@ export interface RangeOperation {
 }
 
 export type SortOrder = "none" | "ascending" | "descending";
-export type VersionField = "key" | "version" | "createRevision" | "modRevision" | "value";
+export type KeyValueFieldName = "key" | "version" | "createRevision" | "modRevision" | "value";
 
 /** Compares a field of every key in the range. For a missing key, numeric fields are 0 and value comparisons are false. */
 export interface TxnComparison {

@@ -7,11 +7,11 @@
  *
  * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
-import { repairableOrThrow, retryAfterRepair } from "../damaged-values.ts";
-import { radixSortPositions, sortedInSteps } from "../sorting.ts";
+import { asRepairableDamageOrRethrow, retryAfterRepair } from "../damaged-values.ts";
+import { radixSortArrayIndexes, sortedInSteps } from "../sorting.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
-import { THRESHOLDS } from "../store/tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
 
 /**
@@ -23,11 +23,11 @@ import type { VersionIds } from "../store/version-list.ts";
  */
 const INT32S_PER_SORT_KEY = 8;
 const VALUE_BYTES_PER_SORT_KEY = 4 * (INT32S_PER_SORT_KEY - 2);
-const TRUNCATED_LENGTH_SENTINEL = VALUE_BYTES_PER_SORT_KEY + 1;
+const VALUE_TRUNCATED_SENTINEL = VALUE_BYTES_PER_SORT_KEY + 1;
 
 /**
  * Sorts `ids` by value, stably, until at least the first `count` are in order. `direction` is 1 for ascending or -1 for
- * descending. Yields a DamagedValue to wait for its repair, and throws it if no repair is possible.
+ * descending. Yields a DamagedValueError to wait for its repair, and throws it if no repair is possible.
  */
 export function* sortByValue(
   store: StoreReader,
@@ -47,11 +47,11 @@ export function* sortByValue(
     for (let at = 0, first = 0; at < sorted.length && start + first < count; at++) {
       const position = sorted[at] as number;
       ids[start + at] = group[position] as VersionId;
-      if (at % 64 === 0 && pace.spend(4)) yield;
+      if (at % 64 === 0 && pace.chargeAndCheckExhausted(4)) yield;
       if (at + 1 < sorted.length && order(position, sorted[at + 1] as number) === 0) continue;
       if (
         at > first &&
-        summaries[INT32S_PER_SORT_KEY * position + INT32S_PER_SORT_KEY - 1] === TRUNCATED_LENGTH_SENTINEL
+        summaries[INT32S_PER_SORT_KEY * position + INT32S_PER_SORT_KEY - 1] === VALUE_TRUNCATED_SENTINEL
       )
         unsorted.push({ start: start + first, end: start + at + 1 });
       first = at + 1;
@@ -71,7 +71,7 @@ function* orderBySortKeys(
   pace: WorkBudget,
 ): Steps<ArrayLike<number>> {
   const length = summaries.length / INT32S_PER_SORT_KEY;
-  if (length < THRESHOLDS.radixSortValues)
+  if (length < ALGORITHM_THRESHOLDS.radixSortValues)
     return yield* sortedInSteps(
       Array.from({ length }, (_, at) => at),
       order,
@@ -82,9 +82,9 @@ function* orderBySortKeys(
     direction *
     ((summaries[INT32S_PER_SORT_KEY * at] as number) * 2 ** 24 +
       ((summaries[INT32S_PER_SORT_KEY * at + 1] as number) >> 8));
-  const positions = yield* radixSortPositions(length, headOf, pace);
+  const positions = yield* radixSortArrayIndexes(length, headOf, pace);
   for (let first = 0, end = 1; first < Math.min(length, count); end++) {
-    if (end % 64 === 0 && pace.spend(4)) yield;
+    if (end % 64 === 0 && pace.chargeAndCheckExhausted(4)) yield;
     if (end < length && headOf(positions[end] as number) === headOf(positions[first] as number)) continue;
     if (end - first > 1) {
       const same = Array.from({ length: end - first }, (_, at) => positions[first + at] as number);
@@ -101,9 +101,11 @@ function* buildSortKeys(store: StoreReader, ids: VersionIds, pace: WorkBudget): 
   const pivot = Buffer.allocUnsafe(store.numericField(pivotId, "valueLength"));
   yield* retryAfterRepair(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
-  const fileOrderAt = (at: number): number => store.diskOrderKey(ids[at] as VersionId);
+  const fileOrderAt = (at: number): number => store.diskLocationSortKey(ids[at] as VersionId);
   const inFileOrder =
-    ids.length < THRESHOLDS.radixSortValues ? null : yield* radixSortPositions(ids.length, fileOrderAt, pace);
+    ids.length < ALGORITHM_THRESHOLDS.radixSortValues
+      ? null
+      : yield* radixSortArrayIndexes(ids.length, fileOrderAt, pace);
   for (let done = 0; done < ids.length;) {
     const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;
@@ -112,12 +114,12 @@ function* buildSortKeys(store: StoreReader, ids: VersionIds, pace: WorkBudget): 
     try {
       store.readValue(id, value);
     } catch (error) {
-      yield repairableOrThrow(error);
+      yield asRepairableDamageOrRethrow(error);
       continue;
     }
     writeSortKey(value, length, pivot, summaries, INT32S_PER_SORT_KEY * at);
     done += 1;
-    if (pace.spend(1 + length / BYTES_PER_WORK_UNIT)) yield;
+    if (pace.chargeAndCheckExhausted(1 + length / BYTES_PER_WORK_UNIT)) yield;
   }
   return summaries;
 }
@@ -133,15 +135,15 @@ function writeSortKey(value: Buffer, length: number, pivot: Buffer, summaries: I
     // Flip the sign bit, so that comparing the words as signed integers gives byte order.
     if (n % 4 === 3) summaries[at + 1 + (n >> 2)] = word ^ (1 << 31);
   }
-  summaries[at + INT32S_PER_SORT_KEY - 1] = Math.min(length - shared, TRUNCATED_LENGTH_SENTINEL);
+  summaries[at + INT32S_PER_SORT_KEY - 1] = Math.min(length - shared, VALUE_TRUNCATED_SENTINEL);
 }
 
 /** Returns the length of two buffers' common prefix, up to `length`. */
 function commonPrefixLength(a: Buffer, b: Buffer, length: number): number {
   let shared = 0;
-  while (shared < length && shared < THRESHOLDS.valueLoopBytes && a[shared] === b[shared]) shared++;
-  if (shared < THRESHOLDS.valueLoopBytes) return shared;
-  for (let end = length; end - shared > THRESHOLDS.valueLoopBytes;) {
+  while (shared < length && shared < ALGORITHM_THRESHOLDS.valueLoopBytes && a[shared] === b[shared]) shared++;
+  if (shared < ALGORITHM_THRESHOLDS.valueLoopBytes) return shared;
+  for (let end = length; end - shared > ALGORITHM_THRESHOLDS.valueLoopBytes;) {
     const middle = (shared + end) >> 1;
     if (a.compare(b, shared, middle, shared, middle) === 0) shared = middle;
     else end = middle;

@@ -14,7 +14,7 @@ import type { MemberId, Term } from "../../raft/entry.ts";
 import type { Timer } from "../../../base/clock.ts";
 import { alarmChanges, alarmMemberId } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { HashState, PeerReply } from "../peer-message.ts";
+import type { HashStateRequest, PeerReply } from "../peer-message.ts";
 import type { StateHasher } from "./state-hasher.ts";
 import { UNKNOWN_MEMBER_ID } from "../../kv/cluster-info.ts";
 
@@ -31,16 +31,16 @@ const HASH_TIMEOUT_MS = 10_000;
  */
 const MAX_IMMEDIATE_RETRIES = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
-const LIVENESS_REQUEST: HashState = { kind: "hashState", index: 0, round: 0 };
+const DUMMY_HASH_REQUEST: HashStateRequest = { kind: "hashState", index: 0, round: 0 };
 
 interface HashComparisonRound {
-  readonly request: HashState;
+  readonly request: HashStateRequest;
   readonly term: Term;
   readonly startedAtMs: number;
   readonly pendingMembers: Set<MemberId>;
   readonly hashes: Map<MemberId, string>;
   deadlineMs: number;
-  didAnyMemberMissHashIndex: boolean;
+  wasAnyMemberAskedTooLate: boolean;
 }
 
 export class CorruptionCheck {
@@ -104,7 +104,7 @@ export class CorruptionCheck {
       pendingMembers: new Set(configuration.map(({ id }) => id)),
       hashes: new Map(),
       deadlineMs: Infinity,
-      didAnyMemberMissHashIndex: false,
+      wasAnyMemberAskedTooLate: false,
     };
     this.#requestHashes(this.#round);
   }
@@ -119,7 +119,7 @@ export class CorruptionCheck {
 
   #handleReply(round: HashComparisonRound, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
-      if (round.pendingMembers.delete(id) && reply !== null) round.didAnyMemberMissHashIndex = true;
+      if (round.pendingMembers.delete(id) && reply !== null) round.wasAnyMemberAskedTooLate = true;
     } else if (reply.hash !== "") {
       round.pendingMembers.delete(id);
       round.hashes.set(id, reply.hash);
@@ -131,11 +131,11 @@ export class CorruptionCheck {
     }
   }
 
-  #finishRound({ request: { index }, hashes, didAnyMemberMissHashIndex }: HashComparisonRound): void {
+  #finishRound({ request: { index }, hashes, wasAnyMemberAskedTooLate }: HashComparisonRound): void {
     const { raft, machine, clock, onEvent } = this.#node;
     this.#round = null;
     this.#immediateRetryCount =
-      didAnyMemberMissHashIndex && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
+      wasAnyMemberAskedTooLate && this.#immediateRetryCount < MAX_IMMEDIATE_RETRIES
         ? this.#immediateRetryCount + 1
         : 0;
     this.#nextCheckAtMs = clock.nowMs() + (this.#immediateRetryCount > 0 ? 0 : this.#intervalMs);
@@ -155,7 +155,7 @@ export class CorruptionCheck {
       const named = configuration.find((each) => alarmMemberId(each.id) === member);
       if (named === undefined || named.id === id) this.#nextCheckAtMs = 0;
       else {
-        transport.send(named.id, LIVENESS_REQUEST, (reply) => {
+        transport.send(named.id, DUMMY_HASH_REQUEST, (reply) => {
           // A running member normally replies that it is past index 0. But if it was first probed while its state was
           // empty, it keeps returning the hash that it cached then, so accept that reply too.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== ""))

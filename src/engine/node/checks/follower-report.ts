@@ -20,12 +20,12 @@ const PROBE_RETRY_DELAY_MS = 200;
  * A follower reports its leader as unreachable when its probes have gone unanswered for this long. This exceeds a
  * probe's timeout, so a single lost probe does not trigger the report.
  */
-const UNREACHABLE_AFTER_MS = 2000;
+const LEADER_UNREACHABLE_AFTER_MS = 2000;
 const SLOW_WRITE_MS = 500;
 
 /**
  * Tracks the periodic requests by which a follower tests its connection to the leader of `term`. All times are measured
- * with `FollowerHealthMonitor.#nowMs`.
+ * with `FollowerSelfCheck.#nowMs`.
  */
 interface LeaderProbeState {
   readonly term: Term;
@@ -35,7 +35,7 @@ interface LeaderProbeState {
   unansweredSinceMs: number;
 }
 
-export class FollowerHealthMonitor {
+export class FollowerSelfCheck {
   readonly #transport: Pick<Transport, "send">;
   readonly #leaderUnreachableAfterMs: number;
   /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
@@ -48,10 +48,10 @@ export class FollowerHealthMonitor {
 
   constructor(transport: Pick<Transport, "send">, electionTimeoutMs: number) {
     this.#transport = transport;
-    this.#leaderUnreachableAfterMs = Math.max(UNREACHABLE_AFTER_MS, electionTimeoutMs);
+    this.#leaderUnreachableAfterMs = Math.max(LEADER_UNREACHABLE_AFTER_MS, electionTimeoutMs);
   }
 
-  update(status: RaftStatus, elapsedMs: number): void {
+  checkDiskAndLeaderConnection(status: RaftStatus, elapsedMs: number): void {
     const { durableIndex, lastLogIndex } = status;
     this.#nowMs += elapsedMs;
     if (durableIndex === lastLogIndex || durableIndex !== this.#durableIndex)

@@ -27,7 +27,7 @@ import { alarmMemberId } from "./corruption-alarms.ts";
 import { haveLogsDiverged, conflictsWithLeaderLog, LogSummaryReader } from "./log-history.ts";
 
 /** A peer counts as having a diverged log for this long after its last message that showed the divergence. */
-const CONFLICT_EXPIRY_MS = 10_000;
+const FORGET_DIVERGENCE_AFTER_MS = 10_000;
 
 type ReplyCallback = (reply: PeerReply | null) => void;
 
@@ -45,12 +45,16 @@ export class LogDivergenceGuard {
    * same member can lead the same term again with a different log.
    */
   readonly #processRunId: number;
-  #verifiedLeader: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
+  #leaderWithConsistentLog: {
+    readonly leaderId: MemberId;
+    readonly term: Term;
+    readonly runId: number;
+  } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
-  readonly #verifiedTermByFollower = new Map<MemberId, Term>();
+  readonly #termOfPassedLogCheckByFollower = new Map<MemberId, Term>();
   /** The log checksum of each member whose log has diverged. A member maps to undefined until its CORRUPT alarm is committed. */
   readonly #checksumByDivergedMember = new Map<MemberId, number | undefined>();
-  readonly #lastConflictAtMs = new Map<MemberId, number>();
+  readonly #divergenceSeenAtMsByPeer = new Map<MemberId, number>();
 
   constructor(node: NodeContext, execute: (command: Command) => Promise<CommandOutcome>) {
     const { transport } = node;
@@ -62,7 +66,7 @@ export class LogDivergenceGuard {
       send: (to, request, settle) => this.#send(to, request, settle),
       flush: () => transport.flush?.(),
       setPeers: (peers) => transport.setPeers(peers),
-      openIdleConnection: (to, onEnd) => transport.openIdleConnection(to, onEnd),
+      connectToDetectPeerExit: (to, onEnd) => transport.connectToDetectPeerExit(to, onEnd),
       reachPeers: () => transport.reachPeers?.() ?? 0,
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       close: () => transport.close(),
@@ -70,8 +74,11 @@ export class LogDivergenceGuard {
   }
 
   /** Returns whether member `id` has recently sent a log summary that conflicts with the local log. */
-  hasRecentConflictWith(id: MemberId): boolean {
-    return this.#node.clock.nowMs() < (this.#lastConflictAtMs.get(id) ?? -Infinity) + CONFLICT_EXPIRY_MS;
+  recentlySawDivergedLogOf(id: MemberId): boolean {
+    return (
+      this.#node.clock.nowMs() <
+      (this.#divergenceSeenAtMsByPeer.get(id) ?? -Infinity) + FORGET_DIVERGENCE_AFTER_MS
+    );
   }
 
   /** Returns the rejection for a request from a diverged or unverified peer, or null if the node may handle it. */
@@ -91,7 +98,7 @@ export class LogDivergenceGuard {
   }
 
   isFromVerifiedLeader({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
-    const known = this.#verifiedLeader;
+    const known = this.#leaderWithConsistentLog;
     return (
       runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
     );
@@ -101,8 +108,8 @@ export class LogDivergenceGuard {
     const own = this.#logSummaryReader.read();
     if (history !== undefined && !conflictsWithLeaderLog(own, history)) {
       // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
-      if (term >= own.term) this.#verifiedLeader = { leaderId, term, runId };
-      this.#lastConflictAtMs.delete(leaderId);
+      if (term >= own.term) this.#leaderWithConsistentLog = { leaderId, term, runId };
+      this.#divergenceSeenAtMsByPeer.delete(leaderId);
       return null;
     }
     if (history?.outvoted === own.checksum)
@@ -124,15 +131,15 @@ export class LogDivergenceGuard {
       transport.send(to, { ...request, runId: this.#processRunId }, settle);
     else if (request.kind === "requestVote")
       transport.send(to, { ...request, history: this.#logSummaryReader.read() }, settle);
-    else if (request.kind === "readIndex" && this.#verifiedLeader?.leaderId === to)
-      transport.send(to, { ...request, runId: this.#verifiedLeader.runId }, settle);
+    else if (request.kind === "readIndex" && this.#leaderWithConsistentLog?.leaderId === to)
+      transport.send(to, { ...request, runId: this.#leaderWithConsistentLog.runId }, settle);
     else transport.send(to, request, settle);
   }
 
   #sendEntries(to: MemberId, request: AppendEntries, settle: ReplyCallback): void {
     const { kind, term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, round } = request;
     const history =
-      this.#verifiedTermByFollower.get(to) === term
+      this.#termOfPassedLogCheckByFollower.get(to) === term
         ? undefined
         : { ...this.#logSummaryReader.read(), term, outvoted: this.#checksumByDivergedMember.get(to) };
     // Copy the fields one by one, because an object spread is several times slower.
@@ -152,14 +159,14 @@ export class LogDivergenceGuard {
     this.#node.transport.send(to, guarded, (reply) => {
       const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
       if (reply === null || refusing !== undefined) {
-        this.#verifiedTermByFollower.delete(to);
+        this.#termOfPassedLogCheckByFollower.delete(to);
         if (refusing !== undefined) this.#raiseAlarmIfDiverged(to, refusing);
         return settle(null);
       }
       if (history !== undefined) {
-        this.#verifiedTermByFollower.set(to, term);
+        this.#termOfPassedLogCheckByFollower.set(to, term);
         this.#checksumByDivergedMember.delete(to);
-        this.#lastConflictAtMs.delete(to);
+        this.#divergenceSeenAtMsByPeer.delete(to);
       }
       settle(reply);
     });
@@ -188,8 +195,8 @@ export class LogDivergenceGuard {
   }
 
   #recordDivergence(id: MemberId, { commitIndex }: LogHistory): void {
-    if (!this.hasRecentConflictWith(id))
+    if (!this.recentlySawDivergedLogOf(id))
       this.#node.onEvent({ kind: "otherHistory", memberId: id, commitIndex });
-    this.#lastConflictAtMs.set(id, this.#node.clock.nowMs());
+    this.#divergenceSeenAtMsByPeer.set(id, this.#node.clock.nowMs());
   }
 }

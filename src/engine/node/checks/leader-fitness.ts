@@ -19,23 +19,23 @@ import type { AppendEntriesReply } from "../../raft/message.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { FollowerHealthMonitor } from "./follower-report.ts";
-import type { LeaderFault } from "../node-event.ts";
+import { FollowerSelfCheck } from "./follower-report.ts";
+import type { ResignationReason } from "../node-event.ts";
 
 const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
 const REPLICATION_STALL_TIMEOUT_MS = 2500;
 /**
- * A leader counts as healthy after this many times `#stallTimeoutMs` without a fault. A member that resigned earlier
+ * A leader counts as healthy after this many times `#replicationStallTimeoutMs` without a fault. A member that resigned earlier
  * may then resign again without waiting for its cooldown.
  */
-const STALL_TIMEOUTS_UNTIL_HEALTHY = 2;
-/** The minimum time between two resignations of this member, as a multiple of `#stallTimeoutMs`. By default it is one minute. */
-const STALL_TIMEOUTS_PER_RESIGN_COOLDOWN = 24;
-/** How long a leader may fail to read its files, as a multiple of `#stallTimeoutMs`. It leaves time for a repair. */
-const STALL_TIMEOUTS_FOR_REPAIR = 4;
+const TIME_UNTIL_HEALTHY_MULTIPLIER = 2;
+/** The minimum time between two resignations of this member, as a multiple of `#replicationStallTimeoutMs`. By default it is one minute. */
+const RESIGN_COOLDOWN_MULTIPLIER = 24;
+/** How long a leader may fail to read its files, as a multiple of `#replicationStallTimeoutMs`. It leaves time for a repair. */
+const FILE_REPAIR_TIMEOUT_MULTIPLIER = 4;
 /** Each resignation multiplies the time for a repair by this factor, because all snapshots may lack the same value. */
-const REPAIR_BACKOFF_FACTOR = 4;
+const FILE_REPAIR_TIMEOUT_GROWTH_FACTOR = 4;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */
 interface ReplicationStall {
@@ -50,9 +50,9 @@ type LeaderFitnessDependencies = Pick<
 
 export class LeaderFitnessCheck {
   /** The health information that this server sends to its leader while it is a follower. */
-  readonly followerHealth: FollowerHealthMonitor;
+  readonly followerHealth: FollowerSelfCheck;
   readonly #dependencies: LeaderFitnessDependencies;
-  readonly #stallTimeoutMs: number;
+  readonly #replicationStallTimeoutMs: number;
   /** The latest reply of each follower to a heartbeat. */
   readonly #lastHeartbeatReplies = new Map<MemberId, AppendEntriesReply>();
   #stallsByFollower = new Map<MemberId, ReplicationStall>();
@@ -62,17 +62,17 @@ export class LeaderFitnessCheck {
   #leaderHealthyForMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
   #resignCooldownMs = 0;
-  #sinceFailedReadMs = Infinity;
+  #msSinceDiskReadFailed = Infinity;
   /** For how long the attempts to read the snapshot or the log for a follower have kept failing. */
-  #readsFailingForMs = 0;
-  #repairTimeoutMs: number;
+  #diskReadsFailingForMs = 0;
+  #fileRepairTimeoutMs: number;
 
   constructor(parts: LeaderFitnessDependencies) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
     this.#dependencies = parts;
-    this.#stallTimeoutMs = Math.max(REPLICATION_STALL_TIMEOUT_MS, electionTimeoutMs);
-    this.#repairTimeoutMs = STALL_TIMEOUTS_FOR_REPAIR * this.#stallTimeoutMs;
-    this.followerHealth = new FollowerHealthMonitor(parts.transport, electionTimeoutMs);
+    this.#replicationStallTimeoutMs = Math.max(REPLICATION_STALL_TIMEOUT_MS, electionTimeoutMs);
+    this.#fileRepairTimeoutMs = FILE_REPAIR_TIMEOUT_MULTIPLIER * this.#replicationStallTimeoutMs;
+    this.followerHealth = new FollowerSelfCheck(parts.transport, electionTimeoutMs);
   }
 
   recordHeartbeatReply(from: MemberId, reply: AppendEntriesReply): void {
@@ -81,7 +81,7 @@ export class LeaderFitnessCheck {
 
   /** Called when the snapshot or log entries that a follower needs cannot be read from the disk. */
   recordFailedRead(): void {
-    this.#sinceFailedReadMs = 0;
+    this.#msSinceDiskReadFailed = 0;
   }
 
   tick(): void {
@@ -93,44 +93,46 @@ export class LeaderFitnessCheck {
 
   #resignIfUnfit(status: RaftStatus, elapsedMs: number): void {
     const { raft, onEvent, wake } = this.#dependencies;
-    this.followerHealth.update(status, elapsedMs);
+    this.followerHealth.checkDiskAndLeaderConnection(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
       this.#leaderHealthyForMs = 0;
       this.#stallsByFollower.clear();
     }
-    this.#sinceFailedReadMs += elapsedMs;
-    this.#readsFailingForMs =
-      this.#sinceFailedReadMs < this.#stallTimeoutMs ? this.#readsFailingForMs + elapsedMs : 0;
+    this.#msSinceDiskReadFailed += elapsedMs;
+    this.#diskReadsFailingForMs =
+      this.#msSinceDiskReadFailed < this.#replicationStallTimeoutMs
+        ? this.#diskReadsFailingForMs + elapsedMs
+        : 0;
     const why = status.role === "leader" ? this.#detectFault(status, elapsedMs) : null;
     this.#leaderHealthyForMs =
       why === null && status.leaderId !== null ? this.#leaderHealthyForMs + elapsedMs : 0;
     this.#resignCooldownMs =
-      this.#leaderHealthyForMs >= STALL_TIMEOUTS_UNTIL_HEALTHY * this.#stallTimeoutMs
+      this.#leaderHealthyForMs >= TIME_UNTIL_HEALTHY_MULTIPLIER * this.#replicationStallTimeoutMs
         ? 0
         : this.#resignCooldownMs - elapsedMs;
     if (why === null || this.#resignCooldownMs > 0) return;
-    this.#resignCooldownMs = STALL_TIMEOUTS_PER_RESIGN_COOLDOWN * this.#stallTimeoutMs;
-    if (this.#readsFailingForMs > 0) this.#repairTimeoutMs *= REPAIR_BACKOFF_FACTOR;
+    this.#resignCooldownMs = RESIGN_COOLDOWN_MULTIPLIER * this.#replicationStallTimeoutMs;
+    if (this.#diskReadsFailingForMs > 0) this.#fileRepairTimeoutMs *= FILE_REPAIR_TIMEOUT_GROWTH_FACTOR;
     onEvent({ kind: "givingWay", term: this.#term, why });
     raft.resignLeadership(why === "entriesDoNotArrive" ? "stepDown" : "transfer");
     wake();
   }
 
   /** Returns whether the transfer targets are a majority of the voters, and one of them has every committed entry. */
-  #hasSuccessor({ configuration, commitIndex }: RaftStatus): boolean {
-    const { transferTargets } = this.#dependencies.raft;
+  #canAnotherVoterTakeOver({ configuration, commitIndex }: RaftStatus): boolean {
+    const { eligibleSuccessors } = this.#dependencies.raft;
     return (
-      transferTargets.some(({ matchIndex }) => matchIndex >= commitIndex) &&
-      transferTargets.length >= majority(votersOf(configuration).length)
+      eligibleSuccessors.some(({ matchIndex }) => matchIndex >= commitIndex) &&
+      eligibleSuccessors.length >= majority(votersOf(configuration).length)
     );
   }
 
-  #detectFault(status: RaftStatus, elapsedMs: number): LeaderFault | null {
+  #detectFault(status: RaftStatus, elapsedMs: number): ResignationReason | null {
     const { configuration, lastLogIndex, commitIndex } = status;
     const { isBlockedOnDescriptors } = this.#dependencies.diskSpace;
-    const isRepairOverdue = this.#readsFailingForMs >= this.#repairTimeoutMs;
-    if (isRepairOverdue && this.#hasSuccessor(status)) return "diskBlocksFollower";
+    const isRepairOverdue = this.#diskReadsFailingForMs >= this.#fileRepairTimeoutMs;
+    if (isRepairOverdue && this.#canAnotherVoterTakeOver(status)) return "diskBlocksFollower";
     let isAnyCutOff = false;
     for (const reply of this.#lastHeartbeatReplies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // If the whole log is committed, replication to a majority cannot be stalled.
@@ -141,7 +143,7 @@ export class LeaderFitnessCheck {
     const waits = new Map<MemberId, ReplicationStall>();
     let cutOff = 0;
     let starved = 0;
-    for (const { id, matchIndex } of this.#dependencies.raft.transferTargets) {
+    for (const { id, matchIndex } of this.#dependencies.raft.eligibleSuccessors) {
       const reply = this.#lastHeartbeatReplies.get(id);
       if (reply?.term !== this.#term) continue;
       if (reply.cannotCallLeader === true) cutOff += 1;
@@ -150,14 +152,15 @@ export class LeaderFitnessCheck {
       const waitedMs = before?.matchIndex === matchIndex ? before.stalledForMs + elapsedMs : 0;
       const ms = Math.min(waitedMs, this.#dependencies.transport.sinceProgressMs?.(id) ?? Infinity);
       waits.set(id, { matchIndex, stalledForMs: ms });
-      if (ms >= this.#stallTimeoutMs) starved += 1;
+      if (ms >= this.#replicationStallTimeoutMs) starved += 1;
     }
     this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));
     if (starved >= needed) return "entriesDoNotArrive";
     // A leader that cannot write normally waits for its followers to catch up, and then transfers its leadership.
     // Without file descriptors that wait never ends, because the leader cannot read the entries that they need.
-    if (isBlockedOnDescriptors && starved > 0 && this.#hasSuccessor(status)) return "diskBlocksFollower";
+    if (isBlockedOnDescriptors && starved > 0 && this.#canAnotherVoterTakeOver(status))
+      return "diskBlocksFollower";
     return cutOff >= needed ? "followersCannotCall" : null;
   }
 }

@@ -12,7 +12,7 @@
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { ConnectionEnd, Transport } from "../transport.ts";
+import type { DisconnectReason, Transport } from "../transport.ts";
 
 /** The interval between attempts to reopen the idle connection to the leader, while its heartbeats still arrive. */
 const RECONNECT_INTERVAL_MS = 1000;
@@ -28,9 +28,9 @@ interface WatchedLeader {
 
 interface CrashDetectorDependencies extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
-  readonly transport: Pick<Transport, "openIdleConnection" | "send">;
+  readonly transport: Pick<Transport, "connectToDetectPeerExit" | "send">;
   /** Runs the ticks that the node has skipped while it was idle, and requests a turn. */
-  readonly catchUp: () => void;
+  readonly runSkippedTicks: () => void;
 }
 
 export class LeaderCrashDetector {
@@ -80,13 +80,13 @@ export class LeaderCrashDetector {
 
   #connect(watched: WatchedLeader): void {
     watched.connectedAtTick = this.#nowTick;
-    watched.closeConnection = this.#dependencies.transport.openIdleConnection(watched.id, (end) =>
+    watched.closeConnection = this.#dependencies.transport.connectToDetectPeerExit(watched.id, (end) =>
       this.#onConnectionEnd(watched, end),
     );
   }
 
-  #onConnectionEnd(watched: WatchedLeader, end: ConnectionEnd): void {
-    this.#dependencies.catchUp();
+  #onConnectionEnd(watched: WatchedLeader, end: DisconnectReason): void {
+    this.#dependencies.runSkippedTicks();
     if (this.#watchedLeader !== watched) return;
     watched.closeConnection = null;
     if (end === "refused" && this.#isLeaderCrashSuspected(watched)) this.#reportLeaderGone(watched);

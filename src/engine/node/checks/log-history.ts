@@ -1,7 +1,7 @@
 /** Summarizes a member's log, and compares two summaries to detect logs that have diverged (rule D5). */
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../../kv/cluster-version.ts";
-import { LineageRecorder, MAX_LINEAGE_SAMPLES, sampleChecksumAt } from "../../kv/state/lineage.ts";
+import { LineageRecorder, MAX_LINEAGE_SAMPLES, checksumOfSampleAtOrBefore } from "../../kv/state/lineage.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { LogHistory, TermRun } from "../../raft/message.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -15,7 +15,7 @@ const MAX_TERMS_IN_SUMMARY = 256;
 export class LogSummaryReader {
   readonly #node: Pick<NodeContext, "raft" | "machine">;
   /** Caches the lineage (running checksum) over the unapplied entries, so that each entry is read only once. */
-  #unappliedLineageCache: {
+  #cachedLineageOfLogTail: {
     readonly index: LogIndex;
     readonly term: Term | null;
     readonly recorder: LineageRecorder;
@@ -34,7 +34,7 @@ export class LogSummaryReader {
       firstCachedIndex,
       lastLogIndex: lastIndex,
     } = raft.status();
-    const tail = this.#unappliedLineageCache;
+    const tail = this.#cachedLineageOfLogTail;
     const isValid =
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
@@ -43,7 +43,7 @@ export class LogSummaryReader {
     // entries are not in memory, as during log replay or just before a snapshot is installed.
     if (machine.clusterInfo.version >= MIN_VERSION_FOR_LINEAGE && index + 1 >= firstCachedIndex)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
-    this.#unappliedLineageCache = { index, term: raft.termAt(index), recorder };
+    this.#cachedLineageOfLogTail = { index, term: raft.termAt(index), recorder };
     const { samples, checksum } = recorder.current;
     const terms = this.#termRunsBetween(Math.max(1, firstLogIndex - 1), lastIndex);
     return { term, commitIndex, lastIndex, coveredIndex: index, checksum, waypoints: samples, terms };
@@ -110,5 +110,5 @@ function termAt({ terms }: LogHistory, index: LogIndex): Term | null {
  * null if the sample may have been discarded.
  */
 function checksumAt({ waypoints }: LogHistory, index: LogIndex): number | null {
-  return sampleChecksumAt(waypoints, index) || (waypoints.length < MAX_LINEAGE_SAMPLES ? 0 : null);
+  return checksumOfSampleAtOrBefore(waypoints, index) || (waypoints.length < MAX_LINEAGE_SAMPLES ? 0 : null);
 }

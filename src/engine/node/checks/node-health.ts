@@ -31,11 +31,14 @@ export class NodeHealth {
    * On a leader, the time since each follower's last reply, or since the election if it has not replied. The time is
    * Infinity for a newly added member that has not replied. On other members the map is empty.
    */
-  get followerContacts(): ReadonlyMap<MemberId, { readonly silentMs: number; readonly hasReplied: boolean }> {
+  get silenceByFollower(): ReadonlyMap<
+    MemberId,
+    { readonly silentMs: number; readonly hasReplied: boolean }
+  > {
     const { raft, tickMs } = this.#context;
     return new Map(
       raft
-        .followerContacts()
+        .silenceByFollower()
         .map(({ id, leaderSilenceTicks, hasReplied }) => [
           id,
           { silentMs: leaderSilenceTicks * tickMs, hasReplied },
@@ -45,7 +48,7 @@ export class NodeHealth {
 
   get stallCause(): StallCause | null {
     if (this.#context.raft.status().diskStalled) return "disk";
-    return this.#proposer.pendingWriteStats.hasOverdue ? "commit" : null;
+    return this.#proposer.pendingWriteStats.hasTimedOutProposals ? "commit" : null;
   }
 
   /** The number of damaged values for which no intact copy has arrived yet. */

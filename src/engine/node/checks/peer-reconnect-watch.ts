@@ -33,7 +33,7 @@ export class PeerReconnectDetector {
    * Whether this member may campaign early while another candidate's election is undecided. It may do so only once
    * until there is a leader again. Otherwise candidates with slow disks could interrupt each other forever.
    */
-  #mayPreemptCandidate = true;
+  #mayInterruptOngoingElection = true;
   #campaignDelayTicks: number;
 
   constructor(parts: ReconnectDetectorDependencies) {
@@ -46,7 +46,7 @@ export class PeerReconnectDetector {
   tick(): void {
     const { raft, raftOptions, transport, wake } = this.#dependencies;
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
-    if (currentTerm !== this.#term) this.#delayCampaignForNewTerm(currentTerm);
+    if (currentTerm !== this.#term) this.#giveOtherCandidateTimeToWin(currentTerm);
     if (votedFor !== null && !this.#hasVoted) {
       // After voting, give the candidate a full election timeout, because disks may be slow.
       this.#campaignDelayTicks = raftOptions.electionTimeoutMinTicks;
@@ -56,7 +56,7 @@ export class PeerReconnectDetector {
     this.#campaignDelayTicks = Math.max(0, this.#campaignDelayTicks - 1);
     if (leaderId !== null) {
       this.#reachablePeerCount = Infinity;
-      this.#mayPreemptCandidate = true;
+      this.#mayInterruptOngoingElection = true;
     }
     if (leaderId !== null || this.#campaignDelayTicks > 0) return;
     const before = this.#reachablePeerCount;
@@ -77,11 +77,11 @@ export class PeerReconnectDetector {
    * votes for the candidate, `tick` extends the delay. If it does not, the candidate's log is behind and the candidate
    * may lose, so the delay stays short.
    */
-  #delayCampaignForNewTerm(term: Term): void {
+  #giveOtherCandidateTimeToWin(term: Term): void {
     this.#term = term;
     this.#hasVoted = false;
     this.#campaignDelayTicks = 3 * this.#dependencies.raftOptions.heartbeatTicks;
-    this.#reachablePeerCount = this.#mayPreemptCandidate ? 0 : Infinity;
-    this.#mayPreemptCandidate = false;
+    this.#reachablePeerCount = this.#mayInterruptOngoingElection ? 0 : Infinity;
+    this.#mayInterruptOngoingElection = false;
   }
 }

@@ -1,10 +1,10 @@
 import type { IncrementalStateHash } from "../../kv/state/state-hash.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { HashState, HashStateReply } from "../peer-message.ts";
+import type { HashStateRequest, HashStateReply } from "../peer-message.ts";
 
 /** How long `hashWithoutKeys` waits for the requested log index to be applied. */
-const APPLY_TIMEOUT_MS = 250;
+const MAX_WAIT_FOR_APPLY_MS = 250;
 
 export interface StateHashAtIndex {
   readonly index: LogIndex;
@@ -18,7 +18,7 @@ interface HashWaiter {
 }
 
 interface HashJob {
-  readonly request: HashState;
+  readonly request: HashStateRequest;
   hashInProgress: IncrementalStateHash | null;
   hash: string | null;
 }
@@ -38,7 +38,7 @@ export class StateHasher {
   }
 
   /** Starts hashing, or returns the finished hash. It never waits: the leader polls until the hash is ready. */
-  handleHashRequest(request: HashState): HashStateReply {
+  handleHashRequest(request: HashStateRequest): HashStateReply {
     const { index, round } = request;
     if (this.#job?.request.index !== index || this.#job.request.round !== round) {
       const { appliedIndex, isApplying } = this.#node.machine;
@@ -61,7 +61,7 @@ export class StateHasher {
       const waiter: HashWaiter = { index, hashInProgress: null, resolve };
       this.#waiters.add(waiter);
       this.#startHashingForWaiters();
-      this.#node.clock.setTimer(APPLY_TIMEOUT_MS, () => {
+      this.#node.clock.setTimer(MAX_WAIT_FOR_APPLY_MS, () => {
         waiter.index = 0;
         this.#startHashingForWaiters();
       });
@@ -106,7 +106,7 @@ export class StateHasher {
       const hashing = (waiter.hashInProgress = machine.startHashing(false));
       const step = (): void => {
         if (!this.#waiters.has(waiter)) return;
-        const hash = hashing.step();
+        const hash = hashing.advanceAndGetHashIfDone();
         if (hash === null) clock.defer(step);
         else this.#settle(waiter, { index, hash });
       };
@@ -123,7 +123,7 @@ export class StateHasher {
   #scheduleHashStep(job: HashJob, hashing: IncrementalStateHash): void {
     this.#node.clock.defer(() => {
       if (this.#job !== job) return;
-      job.hash = hashing.step();
+      job.hash = hashing.advanceAndGetHashIfDone();
       if (job.hash === null) return this.#scheduleHashStep(job, hashing);
       hashing.release();
       job.hashInProgress = null;

@@ -17,7 +17,7 @@ import type { NodeContext } from "../node-parts.ts";
  */
 const MAX_CLOCK_SKEW_MS = 2000;
 /** Changes of a peer's clock offset below this are ignored as noise. */
-const MIN_OFFSET_CHANGE_MS = 10;
+const CLOCK_JITTER_TOLERANCE_MS = 10;
 
 type WallClockDependencies = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
   readonly clock: Pick<Clock, "nowMs">;
@@ -32,8 +32,8 @@ export class ClusterWallClock {
    * The two middle clock offsets among the other voters. Clamping this member's own clock to these bounds gives the
    * median of all voters' clocks.
    */
-  #lowerMedianOffsetMs = -Infinity;
-  #upperMedianOffsetMs = Infinity;
+  #lowerMedianPeerClockOffsetMs = -Infinity;
+  #upperMedianPeerClockOffsetMs = Infinity;
   /** The configuration for which the median was last computed. */
   #configuration: RaftStatus["configuration"] = [];
   #usesMedianClock = false;
@@ -46,7 +46,7 @@ export class ClusterWallClock {
    * Returns the timestamp for a new entry, in whole milliseconds since the epoch and at least 1. Returns null if this
    * member has no wall clock.
    */
-  now(): number | null {
+  nowEpochMs(): number | null {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;
     // Recompute the median, so that the clock of a removed member stops counting.
@@ -54,8 +54,8 @@ export class ClusterWallClock {
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(
-      Math.max(ownMs, steadyMs + this.#lowerMedianOffsetMs),
-      steadyMs + this.#upperMedianOffsetMs,
+      Math.max(ownMs, steadyMs + this.#lowerMedianPeerClockOffsetMs),
+      steadyMs + this.#upperMedianPeerClockOffsetMs,
     );
     const isOverruled = Math.abs(ownMs - medianMs) > MAX_CLOCK_SKEW_MS;
     if (isOverruled && !this.#usesMedianClock)
@@ -74,7 +74,8 @@ export class ClusterWallClock {
   recordPeerTime(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();
-    const isSame = Math.abs(offset - (this.#peerClockOffsetsMs.get(from) ?? Infinity)) < MIN_OFFSET_CHANGE_MS;
+    const isSame =
+      Math.abs(offset - (this.#peerClockOffsetsMs.get(from) ?? Infinity)) < CLOCK_JITTER_TOLERANCE_MS;
     if (isSame && this.#node.raft.status().configuration === this.#configuration) return;
     this.#peerClockOffsetsMs.set(from, offset);
     this.#updateMedianOffsets();
@@ -86,7 +87,7 @@ export class ClusterWallClock {
       .flatMap(({ id, voter }) => (voter ? (this.#peerClockOffsetsMs.get(id) ?? []) : []))
       .toSorted((a, b) => b - a);
     const middle = Math.floor((latestFirst.length + 1) / 2);
-    this.#upperMedianOffsetMs = latestFirst[middle - 1] ?? Infinity;
-    this.#lowerMedianOffsetMs = latestFirst[middle] ?? -Infinity;
+    this.#upperMedianPeerClockOffsetMs = latestFirst[middle - 1] ?? Infinity;
+    this.#lowerMedianPeerClockOffsetMs = latestFirst[middle] ?? -Infinity;
   }
 }

@@ -7,26 +7,26 @@
  * A follower asks the leader for the cluster version, because it might be unable to decode the entry or snapshot that
  * carries the version (rule V4). Asking once is enough: the version rises further only if this follower supports it.
  */
-import { MAX_SUPPORTED_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { VersionsReply } from "../peer-message.ts";
+import type { ClusterVersionReply } from "../peer-message.ts";
 
 const POLL_INTERVAL_MS = 250;
 /**
  * A poll of the members' versions is discarded if it takes longer than this, because a member may have been downgraded
  * since it answered.
  */
-const MAX_POLL_DURATION_MS = 2000;
+const MAX_VERSION_POLL_DURATION_MS = 2000;
 
-export class VersionCheck {
+export class ClusterVersionMonitor {
   readonly #node: NodeContext;
   readonly #propose: (command: Command) => Promise<unknown>;
   #isPollInFlight = false;
   #nextPollAtMs = 0;
-  #hasLeaderAnswered = false;
+  #hasCheckedVersionWithLeader = false;
   #lastSeenClusterVersion: number;
   /** The commit index at the previous version poll. A member that has not applied it counts as lagging. */
   #commitIndexAtLastPoll: LogIndex = 0;
@@ -38,10 +38,10 @@ export class VersionCheck {
   }
 
   get #supportedVersion(): number {
-    return this.#node.supportedVersion?.() ?? MAX_SUPPORTED_VERSION;
+    return this.#node.supportedVersion?.() ?? MAX_SUPPORTED_CLUSTER_VERSION;
   }
 
-  buildVersionsReply(): VersionsReply {
+  buildClusterVersionReply(): ClusterVersionReply {
     const { clusterInfo, appliedIndex } = this.#node.machine;
     return {
       kind: "versionsReply",
@@ -69,7 +69,7 @@ export class VersionCheck {
     this.#lastSeenClusterVersion = version;
     const { role, leaderId, noopIndex } = status;
     if (role !== "leader") {
-      if (!this.#hasLeaderAnswered && leaderId !== null)
+      if (!this.#hasCheckedVersionWithLeader && leaderId !== null)
         this.#runPollIfDue(() => this.#fetchClusterVersion(leaderId));
     } else if (version < this.#supportedVersion && noopIndex !== null && machine.appliedIndex >= noopIndex) {
       this.#runPollIfDue(() => this.#tryRaiseVersion(status, noopIndex));
@@ -85,8 +85,8 @@ export class VersionCheck {
   }
 
   async #fetchClusterVersion(leaderId: MemberId): Promise<void> {
-    const reply = await this.#requestVersions(leaderId);
-    this.#hasLeaderAnswered = reply !== null && !this.stopIfUnsupported(reply.cluster);
+    const reply = await this.#requestClusterVersionInfo(leaderId);
+    this.#hasCheckedVersionWithLeader = reply !== null && !this.stopIfUnsupported(reply.cluster);
   }
 
   async #tryRaiseVersion(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
@@ -100,14 +100,15 @@ export class VersionCheck {
     const needed = Math.max(noopIndex - 1, this.#commitIndexAtLastPoll);
     this.#commitIndexAtLastPoll = commitIndex;
     const sinceMs = clock.nowMs();
-    const replies = await Promise.all(configuration.map(({ id }) => this.#requestVersions(id)));
+    const replies = await Promise.all(configuration.map(({ id }) => this.#requestClusterVersionInfo(id)));
     const version = Math.min(
       this.#supportedVersion,
       ...replies.map((reply) => (reply !== null && reply.appliedIndex >= needed ? reply.supported : 0)),
     );
     const now = raft.status();
     if (now.currentTerm !== currentTerm || now.configurationIndex !== configurationIndex) return;
-    if (clock.nowMs() - sinceMs > MAX_POLL_DURATION_MS || version <= machine.clusterInfo.version) return;
+    if (clock.nowMs() - sinceMs > MAX_VERSION_POLL_DURATION_MS || version <= machine.clusterInfo.version)
+      return;
     await this.#propose({
       kind: "clusterInfo",
       change: { kind: "version", version },
@@ -116,9 +117,9 @@ export class VersionCheck {
     });
   }
 
-  #requestVersions(id: MemberId): Promise<VersionsReply | null> {
+  #requestClusterVersionInfo(id: MemberId): Promise<ClusterVersionReply | null> {
     const { transport, raftOptions } = this.#node;
-    if (id === raftOptions.id) return Promise.resolve(this.buildVersionsReply());
+    if (id === raftOptions.id) return Promise.resolve(this.buildClusterVersionReply());
     return new Promise((resolve) => {
       transport.send(id, { kind: "versions" }, (reply) =>
         resolve(reply?.kind === "versionsReply" ? reply : null),

@@ -12,21 +12,21 @@ import type { Clock } from "../../../base/clock.ts";
  */
 const AGENT_REPORT_EXPIRY_MS = 30_000;
 /** If several backup agents send progress reports for one archive within this time, the worst status counts. */
-const CONCURRENT_REPORT_WINDOW_MS = 1000;
+const MERGE_AGENT_REPORTS_WITHIN_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
 /**
  * Marks a name in the replicated list of archives as an acknowledgement of data loss, rather than a real archive. The
  * rest of the name identifies the backed-up data that the operator has agreed to do without.
  */
-export const ACCEPTED_DATA_LOSS_PREFIX = "accepted-loss:";
+export const ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS = "accepted-loss:";
 
 /**
- * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_WRITE_PERIODS periods are
+ * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_UNARCHIVED_WRITE_PERIODS periods are
  * waiting to be archived, the last one is extended, which may overestimate the lag.
  */
 const LAG_RESOLUTION_MS = 100;
-const MAX_WRITE_PERIODS = 1024;
+const MAX_UNARCHIVED_WRITE_PERIODS = 1024;
 
 /** The progress report that a backup agent sends to the members (ReportArchivedArgs in raft.proto). */
 export interface ArchiveReport {
@@ -69,23 +69,23 @@ export interface ArchiveStatus {
 
 type TimedReport = ArchiveReport & { readonly atMs: number };
 
-interface WritePeriod {
+interface PeriodOfUnarchivedWrites {
   readonly startMs: number;
   lastIndex: LogIndex;
   /**
    * Whether the writes may be older than `startMs`. The real time is unknown for writes that came from log replay or a
    * snapshot, and for writes that must be archived again.
    */
-  readonly mayPredateStart: boolean;
+  readonly mayIncludeOlderWrites: boolean;
 }
 
 interface TrackedArchive {
   readonly firstSeenAtMs: number;
   archivedIndex: LogIndex;
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
-  neededIndex: LogIndex;
+  firstIndexNeededByAgents: LogIndex;
   /** When the writes after `archivedIndex` were applied, the oldest first. */
-  unarchivedWritePeriods: WritePeriod[];
+  unarchivedWritePeriods: PeriodOfUnarchivedWrites[];
   report?: TimedReport;
   /**
    * The agents' description of the points in time to which the archive cannot restore the cluster. Backup agents of
@@ -101,16 +101,16 @@ function decodeArchiveName(name: string): string {
 
 export class ArchiveProgress {
   readonly #clock: Clock;
-  readonly #startMs: number;
+  readonly #trackingStartedAtMs: number;
   readonly #archives = new Map<string, TrackedArchive>();
-  #registeredNames: ClusterInfo["archives"] = [];
+  #registeredArchiveNames: ClusterInfo["archives"] = [];
   /** The latest report of each agent, oldest first. */
   #latestAgentReports: readonly TimedReport[] = [];
   #lastUserWriteIndex: LogIndex = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
-    this.#startMs = clock.nowMs();
+    this.#trackingStartedAtMs = clock.nowMs();
   }
 
   /** The lag of the archive that is furthest behind, or null if there are no archives. */
@@ -119,8 +119,10 @@ export class ArchiveProgress {
   }
 
   /** Maps each archive's name to the first log index that the archive still needs, or to 0 if that index is unknown. */
-  get firstNeededIndexes(): ReadonlyMap<string, LogIndex> {
-    return new Map(Array.from(this.#archives, ([name, { neededIndex }]) => [name, neededIndex]));
+  get firstNeededIndexByArchive(): ReadonlyMap<string, LogIndex> {
+    return new Map(
+      Array.from(this.#archives, ([name, { firstIndexNeededByAgents }]) => [name, firstIndexNeededByAgents]),
+    );
   }
 
   statuses(): readonly ArchiveStatus[] {
@@ -131,7 +133,7 @@ export class ArchiveProgress {
         name,
         lagMs:
           unarchivedWritePeriods[0] === undefined ? 0 : Math.max(1, ageOf(unarchivedWritePeriods[0].startMs)),
-        mayLagMore: unarchivedWritePeriods[0]?.mayPredateStart ?? false,
+        mayLagMore: unarchivedWritePeriods[0]?.mayIncludeOlderWrites ?? false,
         intervalMs: report?.intervalMs ?? 0,
         fault: report?.fault ?? "",
         ...(report?.choice !== undefined && { choice: report.choice }),
@@ -139,7 +141,7 @@ export class ArchiveProgress {
         ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
         ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
         ...(report?.lostHistory &&
-          !this.isRegistered(ACCEPTED_DATA_LOSS_PREFIX + report.lostHistory) && {
+          !this.isRegistered(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS + report.lostHistory) && {
             lostHistory: report.lostHistory,
           }),
         ...(lastVerifiedAtMs !== undefined && { proofAgeMs: ageOf(lastVerifiedAtMs) }),
@@ -148,17 +150,18 @@ export class ArchiveProgress {
   }
 
   isRegistered(name: string): boolean {
-    return this.#registeredNames.some((each) => decodeArchiveName(each) === name);
+    return this.#registeredArchiveNames.some((each) => decodeArchiveName(each) === name);
   }
 
   /** Updates the tracked archives to match the replicated list of names. */
   setRegisteredArchives(names: ClusterInfo["archives"]): void {
-    if (names === this.#registeredNames) return;
-    for (const name of this.#registeredNames)
-      if (!names.includes(name)) this.#removeArchive(decodeArchiveName(name));
+    if (names === this.#registeredArchiveNames) return;
+    for (const name of this.#registeredArchiveNames)
+      if (!names.includes(name)) this.#stopTrackingArchive(decodeArchiveName(name));
     for (const name of names)
-      if (!name.startsWith(ACCEPTED_DATA_LOSS_PREFIX)) this.#getOrCreateArchive(decodeArchiveName(name));
-    this.#registeredNames = names;
+      if (!name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS))
+        this.#getOrCreateArchive(decodeArchiveName(name));
+    this.#registeredArchiveNames = names;
   }
 
   /**
@@ -173,15 +176,18 @@ export class ArchiveProgress {
       if (index <= archivedIndex) continue;
       const last = unarchivedWritePeriods.at(-1);
       const isRecent =
-        last !== undefined && nowMs < last.startMs + LAG_RESOLUTION_MS && last.mayPredateStart === mayBeOlder;
-      if (last !== undefined && (isRecent || unarchivedWritePeriods.length >= MAX_WRITE_PERIODS))
+        last !== undefined &&
+        nowMs < last.startMs + LAG_RESOLUTION_MS &&
+        last.mayIncludeOlderWrites === mayBeOlder;
+      if (last !== undefined && (isRecent || unarchivedWritePeriods.length >= MAX_UNARCHIVED_WRITE_PERIODS))
         last.lastIndex = index;
-      else unarchivedWritePeriods.push({ startMs: nowMs, lastIndex: index, mayPredateStart: mayBeOlder });
+      else
+        unarchivedWritePeriods.push({ startMs: nowMs, lastIndex: index, mayIncludeOlderWrites: mayBeOlder });
     }
   }
 
   /** Records an agent's report. Returns false if its archive would exceed MAX_ARCHIVES. */
-  recordReport(report: ArchiveReport): boolean {
+  tryRecordAgentReport(report: ArchiveReport): boolean {
     const { archive: name = "", agentId, proofAgeMs } = report;
     if (!this.#archives.has(name) && this.#archives.size >= MAX_ARCHIVES) return false;
     const atMs = this.#clock.nowMs();
@@ -190,7 +196,9 @@ export class ArchiveProgress {
       (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_REPORT_EXPIRY_MS,
     );
     this.#latestAgentReports = [...others, timed].slice(-MAX_AGENTS);
-    const recent = this.#latestAgentReports.filter((each) => atMs - each.atMs < CONCURRENT_REPORT_WINDOW_MS);
+    const recent = this.#latestAgentReports.filter(
+      (each) => atMs - each.atMs < MERGE_AGENT_REPORTS_WITHIN_MS,
+    );
     // Backup agents of release 0.3 report under the archive name "". If they fall silent and a named archive appears,
     // assume that they were upgraded, and drop the unnamed archive.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
@@ -202,7 +210,8 @@ export class ArchiveProgress {
 
     const archive = this.#getOrCreateArchive(name);
     const needs = this.#latestAgentReports.filter((each) => each.archive === name && each.neededIndex > 0);
-    if (needs.length > 0) archive.neededIndex = Math.min(...needs.map(({ neededIndex }) => neededIndex));
+    if (needs.length > 0)
+      archive.firstIndexNeededByAgents = Math.min(...needs.map(({ neededIndex }) => neededIndex));
     const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
     archive.report = sure.find(({ fault }) => fault) ?? sure.at(-1) ?? timed;
     if (proofAgeMs !== undefined)
@@ -226,20 +235,24 @@ export class ArchiveProgress {
     const archive = this.#archives.get(name) ?? {
       firstSeenAtMs: this.#clock.nowMs(),
       archivedIndex: 0,
-      neededIndex: 0,
+      firstIndexNeededByAgents: 0,
       unarchivedWritePeriods: this.#periodsCoveringAllWrites(),
     };
     this.#archives.set(name, archive);
     return archive;
   }
 
-  #periodsCoveringAllWrites(): WritePeriod[] {
+  #periodsCoveringAllWrites(): PeriodOfUnarchivedWrites[] {
     return [
-      { startMs: this.#startMs, lastIndex: Math.max(1, this.#lastUserWriteIndex), mayPredateStart: true },
+      {
+        startMs: this.#trackingStartedAtMs,
+        lastIndex: Math.max(1, this.#lastUserWriteIndex),
+        mayIncludeOlderWrites: true,
+      },
     ];
   }
 
-  #removeArchive(name: string): void {
+  #stopTrackingArchive(name: string): void {
     this.#archives.delete(name);
     this.#latestAgentReports = this.#latestAgentReports.filter(({ archive }) => archive !== name);
   }

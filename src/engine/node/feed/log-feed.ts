@@ -10,8 +10,8 @@ import type { Revision } from "../../kv/key-version.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
-import { THRESHOLDS } from "../../kv/store/tuning.ts";
-import { samplesSinceFullCopy, type LineageSample } from "../../kv/state/lineage.ts";
+import { ALGORITHM_THRESHOLDS } from "../../kv/store/tuning.ts";
+import { lineageSinceStandbyFullCopy, type LineageSample } from "../../kv/state/lineage.ts";
 import { changesUserData } from "../../kv/commands/declarations.ts";
 
 /** The number of state summaries kept. With one per 512 KiB of entries, they cover 2 GiB of log. */
@@ -42,10 +42,10 @@ export class LogFeed {
   readonly #stateSummaries: StateSummary[] = [];
   /** The last log index at startup. */
   readonly #lastIndexAtStartup: LogIndex;
-  #bytesSinceSummary = 0;
+  #bytesAppliedSinceStateSummary = 0;
   /** The log index of this turn's last user write, or 0. */
-  #lastUserWriteIndex: LogIndex = 0;
-  readonly #applyWaiters = new Set<() => void>();
+  #lastUserWriteIndexThisTurn: LogIndex = 0;
+  readonly #waitersForNextApply = new Set<() => void>();
   #appliedClusterTimeMs = 0;
   #isStopped = false;
 
@@ -59,7 +59,7 @@ export class LogFeed {
   }
 
   /** The state after the last applied entry. */
-  get currentSummary(): StateSummary {
+  get currentStateSummary(): StateSummary {
     const { appliedIndex, revision, keyCount, lineage, isApplying } = this.#node.machine;
     // A partly applied entry has already advanced the state machine's time, so use the time from before it.
     const timeMs = isApplying ? this.#appliedClusterTimeMs : this.#node.machine.clusterTimeMs;
@@ -69,21 +69,21 @@ export class LogFeed {
   get lineageSamples(): readonly LineageSample[] {
     const { samples } = this.#node.machine.lineage;
     const { standby } = this.#node.machine.clusterInfo;
-    return standby === null ? samples : samplesSinceFullCopy(samples, standby.loadIndex);
+    return standby === null ? samples : lineageSinceStandbyFullCopy(samples, standby.loadIndex);
   }
 
   /** Whether this is a standby that has not loaded its source's data yet. */
-  get awaitsStandbyLoad(): boolean {
+  get isStandbyAwaitingFirstCopy(): boolean {
     const { isStandby, standby } = this.#node.machine.clusterInfo;
     return isStandby && standby?.loads === 0;
   }
 
   /** Accounts for an applied entry, and saves a summary of the state after every `feedMarkBytes` of entries. */
   onEntryApplied(entry: Entry, command: Command | null): void {
-    if (command !== null && changesUserData(command)) this.#lastUserWriteIndex = entry.index;
+    if (command !== null && changesUserData(command)) this.#lastUserWriteIndexThisTurn = entry.index;
     this.#appliedClusterTimeMs = this.#node.machine.clusterTimeMs;
-    this.#bytesSinceSummary += entryByteLength(entry);
-    if (this.#bytesSinceSummary >= THRESHOLDS.feedMarkBytes) this.saveStateSummary();
+    this.#bytesAppliedSinceStateSummary += entryByteLength(entry);
+    if (this.#bytesAppliedSinceStateSummary >= ALGORITHM_THRESHOLDS.feedMarkBytes) this.saveStateSummary();
   }
 
   /** Called when a leader's snapshot has replaced the state. */
@@ -96,14 +96,14 @@ export class LogFeed {
 
   /** Updates the archive lag and wakes waiting readers, after a turn that applied entries. */
   publishAppliedEntries(): void {
-    if (this.#lastUserWriteIndex !== 0)
+    if (this.#lastUserWriteIndexThisTurn !== 0)
       this.archiveProgress.recordWrite(
-        this.#lastUserWriteIndex,
-        this.#lastUserWriteIndex <= this.#lastIndexAtStartup,
+        this.#lastUserWriteIndexThisTurn,
+        this.#lastUserWriteIndexThisTurn <= this.#lastIndexAtStartup,
       );
     this.archiveProgress.setRegisteredArchives(this.#node.machine.clusterInfo.archives);
-    this.#lastUserWriteIndex = 0;
-    if (this.#applyWaiters.size > 0) for (const wake of this.#applyWaiters) wake();
+    this.#lastUserWriteIndexThisTurn = 0;
+    if (this.#waitersForNextApply.size > 0) for (const wake of this.#waitersForNextApply) wake();
   }
 
   /**
@@ -111,20 +111,21 @@ export class LogFeed {
    * of applied entries, and for each snapshot.
    */
   saveStateSummary(): void {
-    this.#appliedClusterTimeMs = this.currentSummary.timeMs;
-    this.#bytesSinceSummary = 0;
+    this.#appliedClusterTimeMs = this.currentStateSummary.timeMs;
+    this.#bytesAppliedSinceStateSummary = 0;
     if (this.#stateSummaries.at(-1)?.index === this.#node.machine.appliedIndex) return;
-    if (this.#stateSummaries.push(this.currentSummary) > MAX_STATE_SUMMARIES) this.#stateSummaries.shift();
+    if (this.#stateSummaries.push(this.currentStateSummary) > MAX_STATE_SUMMARIES)
+      this.#stateSummaries.shift();
   }
 
   stateSummaryAt(index: LogIndex): StateSummary | null {
-    const mark = this.#summaryAtOrAfter(index);
+    const mark = this.#stateSummaryAtOrAfter(index);
     return mark.index === index ? mark : null;
   }
 
   /** Returns whether a reader at `from` is close enough to get all remaining applied entries with one `read`. */
-  catchesUpInOneRead(from: LogIndex): boolean {
-    return this.#summaryAtOrAfter(from).index === this.#node.machine.appliedIndex;
+  doesRestFitInOneRead(from: LogIndex): boolean {
+    return this.#stateSummaryAtOrAfter(from).index === this.#node.machine.appliedIndex;
   }
 
   /** Resolves when the applied index reaches `index`, or after `timeoutMs`. It may also resolve earlier. */
@@ -133,11 +134,11 @@ export class LogFeed {
     return new Promise((resolve) => {
       const wake = (): void => {
         timer.cancel();
-        this.#applyWaiters.delete(wake);
+        this.#waitersForNextApply.delete(wake);
         resolve();
       };
       const timer = this.#node.clock.setTimer(timeoutMs, wake);
-      this.#applyWaiters.add(wake);
+      this.#waitersForNextApply.add(wake);
     });
   }
 
@@ -149,8 +150,8 @@ export class LogFeed {
     const { raft, storage, machine } = this.#node;
     if (this.#isStopped) throw stoppingError();
     if (from > machine.appliedIndex) return { entries: [], stateSummary: this.stateSummaryAt(from - 1) };
-    const mark = this.#summaryAtOrAfter(from);
-    const maxBytes = 2 * THRESHOLDS.feedMarkBytes;
+    const mark = this.#stateSummaryAtOrAfter(from);
+    const maxBytes = 2 * ALGORITHM_THRESHOLDS.feedMarkBytes;
     const { firstCachedIndex, durableIndex } = raft.status();
     // Take the in-memory entries first, because they may be evicted while the files are read.
     const recent = this.#readInMemoryEntries(Math.max(from, firstCachedIndex), mark.index, maxBytes);
@@ -188,7 +189,7 @@ export class LogFeed {
     const hashing = machine.startHashing();
     try {
       for (;;) {
-        const hash = hashing.step();
+        const hash = hashing.advanceAndGetHashIfDone();
         if (hash !== null) return { index, hash };
         await nextTurn();
         if (machine.store !== store)
@@ -201,15 +202,15 @@ export class LogFeed {
 
   stop(): void {
     this.#isStopped = true;
-    for (const wake of this.#applyWaiters) wake();
+    for (const wake of this.#waitersForNextApply) wake();
   }
 
   /** Returns the first saved state summary at or after `index`, or else a summary of the current state. */
-  #summaryAtOrAfter(index: LogIndex): StateSummary {
+  #stateSummaryAtOrAfter(index: LogIndex): StateSummary {
     const marks = this.#stateSummaries;
     return (
       marks[binarySearchFirst(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ??
-      this.currentSummary
+      this.currentStateSummary
     );
   }
 }

@@ -22,11 +22,11 @@ export interface HostResources {
 export type ExhaustedResource = "quota" | "memory" | "keyBuffers";
 
 /** Memory set aside for the runtime, the log and client buffers. */
-const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
+const MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES = 256 * 1024 * 1024;
 /** The hard limit of the index: 2^32 version ids of 64 bytes each. */
-const MAX_INDEX_BYTES = 256 * 1024 ** 3;
+const KEY_INDEX_HARD_LIMIT_BYTES = 256 * 1024 ** 3;
 /** New keys are refused once the index uses this many key buffers. The remaining buffers are headroom for writes in flight. */
-const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
+const KEY_BUFFER_COUNT_SOFT_LIMIT = (7 / 8) * MAX_KEY_BUFFERS;
 
 /** The operations of the member that Capacity calls when the store reaches a limit. */
 export interface CapacityActions {
@@ -36,15 +36,15 @@ export interface CapacityActions {
   freeCompactedVersions(): Promise<void>;
 }
 
-export class Capacity {
-  readonly #id: MemberId;
+export class StoreCapacity {
+  readonly #memberId: MemberId;
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "space">;
   readonly #actions: CapacityActions;
   #pendingAlarmProposal: Promise<unknown> | null = null;
   #resources: HostResources | null = null;
   /** How large the segments and the history could grow on this disk, as last measured. Null if unknown. */
-  #diskCapacity: { readonly segments: number; readonly history: number } | null = null;
+  #diskCapacityBytes: { readonly segments: number; readonly history: number } | null = null;
 
   constructor(
     id: MemberId,
@@ -52,7 +52,7 @@ export class Capacity {
     config: Pick<Config, "space">,
     actions: CapacityActions,
   ) {
-    this.#id = id;
+    this.#memberId = id;
     this.#machine = machine;
     this.#config = config;
     this.#actions = actions;
@@ -67,15 +67,15 @@ export class Capacity {
     const { freeDiskBytes: free } = resources;
     const { segments, history } = this.#machine.store;
     this.#resources = resources;
-    this.#diskCapacity =
+    this.#diskCapacityBytes =
       free === null ? null : { segments: segments.totalBytes + free, history: history.retainedBytes + free };
   }
 
   /** The memory limit of the key index. By default it is about half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
   get maxIndexBytes(): number {
     const memory = this.#resources?.memoryBytes ?? Infinity;
-    const fitting = Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2));
-    return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
+    const fitting = Math.floor(Math.max(memory / 8, (memory - MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES) / 2));
+    return Math.min(this.#config.space.maxIndexBytes ?? fitting, KEY_INDEX_HARD_LIMIT_BYTES);
   }
 
   /**
@@ -83,19 +83,19 @@ export class Capacity {
    * Prometheus alerts divide by the quota metric, so they need a realistic value.
    */
   get quotaBytes(): number {
-    return this.#config.space.quotaBytes ?? this.#diskCapacity?.segments ?? Number.MAX_SAFE_INTEGER;
+    return this.#config.space.quotaBytes ?? this.#diskCapacityBytes?.segments ?? Number.MAX_SAFE_INTEGER;
   }
 
   /** The history's current size plus the free disk space. */
-  get availableHistoryBytes(): number {
-    return this.#diskCapacity?.history ?? Infinity;
+  get historyPlusFreeDiskBytes(): number {
+    return this.#diskCapacityBytes?.history ?? Infinity;
   }
 
   /**
    * The storage quota minus the size of the live keys; the result may be negative. It is Infinity unless this cluster
    * is a standby and has a quota.
    */
-  get standbyFreeQuotaBytes(): number {
+  get quotaBytesLeftOnStandby(): number {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     if (quotaBytes === null || !clusterInfo.isStandby) return Infinity;
@@ -106,12 +106,12 @@ export class Capacity {
    * Returns whether a standby's storage quota allows a replication command. History does not count, because it can be
    * compacted. A full copy is always allowed, because it replaces all keys.
    */
-  fitsQuota({ action }: StandbyStep): boolean {
-    return action !== "apply" || this.standbyFreeQuotaBytes >= 0;
+  quotaAllowsStandbyStep({ action }: StandbyStep): boolean {
+    return action !== "apply" || this.quotaBytesLeftOnStandby >= 0;
   }
 
   /** The used fraction of the storage quota or of the index's memory limit, whichever is higher. */
-  get usedFractionOfLimit(): number {
+  get usedFractionOfTightestLimit(): number {
     const { liveAndHistoryBytes, memoryBytes } = this.#machine.store;
     return Math.max(
       liveAndHistoryBytes / (this.#config.space.quotaBytes ?? Infinity),
@@ -129,25 +129,25 @@ export class Capacity {
   }
 
   /** Why new keys are refused; null if they are not. */
-  get limitBlockingNewKeys(): ExhaustedResource | null {
+  get reasonToRefuseNewKeys(): ExhaustedResource | null {
     const { store } = this.#machine;
-    if (store.keys.bufferCount >= USABLE_KEY_BUFFERS) return "keyBuffers";
+    if (store.keys.bufferCount >= KEY_BUFFER_COUNT_SOFT_LIMIT) return "keyBuffers";
     return store.memoryBytes >= this.maxIndexBytes &&
-      this.#indexBytesWithoutLastDeletion() >= this.maxIndexBytes
+      this.#indexBytesMinusJustDeletedKeys() >= this.maxIndexBytes
       ? "memory"
       : null;
   }
 
   /** Returns the space limit that the command would exceed, or null if the command may be proposed. */
-  limitExceededBy(command: Command): ExhaustedResource | null {
+  limitThatCommandWouldExceed(command: Command): ExhaustedResource | null {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
-    const shortage = this.limitBlockingNewKeys;
+    const shortage = this.reasonToRefuseNewKeys;
     // During a NOSPACE alarm, propose the command and leave the refusal to the state machine. The command may be a
     // retry of a write that has already succeeded. The state machine recognizes such a retry, and does not refuse it.
-    if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !mayAddData(command))
+    if ((quotaBytes === null && shortage === null) || clusterInfo.hasOutOfSpaceAlarm || !mayAddData(command))
       return null;
-    if (command.kind === "standby") return this.fitsQuota(command.step) ? null : "quota";
+    if (command.kind === "standby") return this.quotaAllowsStandbyStep(command.step) ? null : "quota";
     const puts = possiblePuts(command);
     let bytes = 0;
     for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);
@@ -161,27 +161,27 @@ export class Capacity {
    * are freed first. If the quota is exceeded, this raises the NOSPACE alarm and resolves to null. The state machine
    * then refuses the command, unless it is a retry of a write that has already taken effect.
    */
-  async refusalForSpace(command: Command): Promise<"quota" | { readonly message: string } | null> {
-    if (this.limitExceededBy(command) !== null) await this.#actions.freeCompactedVersions();
-    const shortage = this.limitExceededBy(command);
+  async freeSpaceOrRefuse(command: Command): Promise<"quota" | { readonly message: string } | null> {
+    if (this.limitThatCommandWouldExceed(command) !== null) await this.#actions.freeCompactedVersions();
+    const shortage = this.limitThatCommandWouldExceed(command);
     if (shortage === null) return null;
     if (shortage === "keyBuffers") {
-      const limit = `${USABLE_KEY_BUFFERS} buffers, each for 64 KiB of keys or one key above 16 KiB`;
+      const limit = `${KEY_BUFFER_COUNT_SOFT_LIMIT} buffers, each for 64 KiB of keys or one key above 16 KiB`;
       return {
-        message: `no new keys: the index of server ${this.#id} has reached its limit of ${limit}. Delete keys and compact`,
+        message: `no new keys: the index of server ${this.#memberId} has reached its limit of ${limit}. Delete keys and compact`,
       };
     }
     if (shortage === "memory") {
-      const what = `the index of server ${this.#id} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
+      const what = `the index of server ${this.#memberId} has reached its limit of ${this.maxIndexBytes} bytes of memory`;
       return { message: `no new keys: ${what}. Delete keys and compact, or add memory` };
     }
-    const alarm = { member: alarmMemberId(this.#id), type: NO_SPACE_ALARM };
+    const alarm = { member: alarmMemberId(this.#memberId), type: NO_SPACE_ALARM };
     const change = { kind: "alarm", alarm, isActive: true } as const;
     this.#pendingAlarmProposal ??= this.#actions
       .propose({ kind: "clusterInfo", change, request: null, routed: null })
       .finally(() => (this.#pendingAlarmProposal = null));
     await this.#pendingAlarmProposal;
-    return this.#machine.clusterInfo.isOutOfSpace ? null : "quota";
+    return this.#machine.clusterInfo.hasOutOfSpaceAlarm ? null : "quota";
   }
 
   /**
@@ -189,9 +189,10 @@ export class Capacity {
    * keys only after another write. If they were counted, a full store would refuse that write, and so stay full forever
    * even though all its keys were deleted.
    */
-  #indexBytesWithoutLastDeletion(): number {
+  #indexBytesMinusJustDeletedKeys(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;
-    const endsWithDeletion = history.length > 0 && !versions.isLive(history.versionIdOf(history.end - 1));
+    const endsWithDeletion =
+      history.length > 0 && !versions.versionHasValue(history.versionIdOf(history.end - 1));
     return endsWithDeletion
       ? memoryBytes * (1 - (history.end - history.firstChangeSince(revision)) / versions.count)
       : memoryBytes;

@@ -11,8 +11,8 @@ import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
 import type { HistoryLimits } from "../node-parts.ts";
 import type { Node } from "../node.ts";
-import type { Capacity } from "./capacity.ts";
-import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
+import type { StoreCapacity } from "./capacity.ts";
+import { HISTORY_BYTES_KEPT_ON_FULL_DISK } from "./disk-policy.ts";
 
 /** The defaults of cluster version 1, whose members may hold the history in memory. */
 const VERSION_1_HISTORY_LIMITS: HistoryLimits = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
@@ -21,50 +21,54 @@ const VERSION_1_HISTORY_LIMITS: HistoryLimits = { revisions: 1_000_000, bytes: 2
  * When the history exceeds its limit, at least this fraction of it is compacted. The fraction is small because freeing
  * old versions takes time.
  */
-const MIN_COMPACTION_FRACTION = 1 / 32;
+const MIN_HISTORY_FRACTION_TO_COMPACT = 1 / 32;
 
 /** The index memory used by one change. */
-export const INDEX_BYTES_PER_CHANGE = 72;
+export const KEY_INDEX_BYTES_PER_CHANGE = 72;
 /**
  * History is compacted when the index uses more than this fraction of its memory limit. History may always use the
- * fraction `MIN_HISTORY_MEMORY_FRACTION`, so that watches keep working.
+ * fraction `MIN_HISTORY_SHARE_OF_INDEX_LIMIT`, so that watches keep working.
  */
 const COMPACT_AT_MEMORY_FRACTION = 0.9;
-const MIN_HISTORY_MEMORY_FRACTION = 0.05;
+const MIN_HISTORY_SHARE_OF_INDEX_LIMIT = 0.05;
 
 /** How often revision-based retention compacts. Compacting at every revision would cancel lagging watches. */
-const REVISION_RETENTION_INTERVAL_MS = 5000;
+const COMPACT_BY_REVISION_INTERVAL_MS = 5000;
 /** Time-based retention compacts this many times per retention period, within the interval limits below. */
-const COMPACTIONS_PER_PERIOD = 10;
+const COMPACTIONS_PER_RETENTION_PERIOD = 10;
 const MIN_COMPACTION_INTERVAL_MS = 100;
 const MAX_COMPACTION_INTERVAL_MS = 360_000;
 
-type CompactingNode = Pick<Node, "status" | "execute" | "observe">;
+type NodeUsedByCompactor = Pick<Node, "status" | "execute" | "addObserver">;
 
 export class Compactor implements HistoryLimits {
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "history" | "retention">;
-  readonly #capacity: Capacity;
+  readonly #storeCapacity: StoreCapacity;
   /** Samples of the revision over time, oldest first. Followers keep them too, so retention survives a leader change. */
   readonly #revisionSamples: { readonly atMs: number; readonly revision: Revision }[] = [];
   #isCompacting = false;
   #retentionTimer: Timer | null = null;
 
-  constructor(machine: KvStateMachine, config: Pick<Config, "history" | "retention">, capacity: Capacity) {
+  constructor(
+    machine: KvStateMachine,
+    config: Pick<Config, "history" | "retention">,
+    capacity: StoreCapacity,
+  ) {
     this.#machine = machine;
     this.#config = config;
-    this.#capacity = capacity;
+    this.#storeCapacity = capacity;
   }
 
   /** The current limit on the number of key changes in the history. The limit drops when the index runs low on memory. */
   get revisions(): number {
     const { history, memoryBytes } = this.#machine.store;
-    const max = this.#capacity.maxIndexBytes;
+    const max = this.#storeCapacity.maxIndexBytes;
     const fitting =
-      history.length + (COMPACT_AT_MEMORY_FRACTION * max - memoryBytes) / INDEX_BYTES_PER_CHANGE;
+      history.length + (COMPACT_AT_MEMORY_FRACTION * max - memoryBytes) / KEY_INDEX_BYTES_PER_CHANGE;
     return Math.min(
       this.#configuredLimit("revisions"),
-      Math.max(fitting, (MIN_HISTORY_MEMORY_FRACTION * max) / INDEX_BYTES_PER_CHANGE),
+      Math.max(fitting, (MIN_HISTORY_SHARE_OF_INDEX_LIMIT * max) / KEY_INDEX_BYTES_PER_CHANGE),
     );
   }
 
@@ -77,15 +81,18 @@ export class Compactor implements HistoryLimits {
   get bytes(): number {
     return Math.min(
       this.#configuredLimit("bytes"),
-      Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes / 2),
-      Math.max(1, this.#capacity.standbyFreeQuotaBytes / 2),
+      Math.max(HISTORY_BYTES_KEPT_ON_FULL_DISK, this.#storeCapacity.historyPlusFreeDiskBytes / 2),
+      Math.max(1, this.#storeCapacity.quotaBytesLeftOnStandby / 2),
     );
   }
 
   get usedShare(): number {
-    const availableBytes = Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes);
+    const availableBytes = Math.max(
+      HISTORY_BYTES_KEPT_ON_FULL_DISK,
+      this.#storeCapacity.historyPlusFreeDiskBytes,
+    );
     return Math.max(
-      this.#capacity.usedFractionOfLimit,
+      this.#storeCapacity.usedFractionOfTightestLimit,
       this.#machine.store.history.retainedBytes / availableBytes,
     );
   }
@@ -94,8 +101,8 @@ export class Compactor implements HistoryLimits {
    * Starts automatic compaction, which runs until the node halts. The first time-based compaction comes a whole
    * retention period later.
    */
-  start(node: CompactingNode, clock: Clock): void {
-    node.observe({
+  start(node: NodeUsedByCompactor, clock: Clock): void {
+    node.addObserver({
       afterTurn: () => this.#enforceHistoryLimits(node),
       halted: () => this.#retentionTimer?.cancel(),
     });
@@ -103,34 +110,34 @@ export class Compactor implements HistoryLimits {
     if (retention !== null) this.#enforceRetention(node, clock, retention);
   }
 
-  #enforceHistoryLimits(node: CompactingNode): void {
-    const { history, revision: latest, compactedRevision, reclaimer } = this.#machine.store;
+  #enforceHistoryLimits(node: NodeUsedByCompactor): void {
+    const { history, revision: latest, compactedRevision, spaceReclaimer } = this.#machine.store;
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.retainedBytes <= bytes) return;
     // Wait until the last compaction's versions are freed, because they still count towards the history's size.
-    if (this.#isCompacting || reclaimer.hasVersionsToFree) return;
+    if (this.#isCompacting || spaceReclaimer.hasVersionsToFree) return;
     // Compact enough to bring the history back within both limits. That can be far more than the minimum fraction, if
     // recent changes are big or a limit has dropped.
     const share = Math.max(
-      MIN_COMPACTION_FRACTION,
+      MIN_HISTORY_FRACTION_TO_COMPACT,
       1 - bytes / history.retainedBytes,
       1 - revisions / history.length,
     );
     // Compact at least one revision, even if that revision holds more changes than need to be removed.
     const revision = Math.max(
-      history.revisionAtOffset(Math.ceil(history.length * share)) ?? latest,
+      history.revisionOfNthOldestChange(Math.ceil(history.length * share)) ?? latest,
       compactedRevision + 1,
     );
     if (revision <= latest) this.#compact(node, revision);
   }
 
-  #enforceRetention(node: CompactingNode, clock: Clock, retention: AutoCompactionRetention): void {
+  #enforceRetention(node: NodeUsedByCompactor, clock: Clock, retention: AutoCompactionRetention): void {
     const intervalMs =
       retention.mode === "revision"
-        ? REVISION_RETENTION_INTERVAL_MS
+        ? COMPACT_BY_REVISION_INTERVAL_MS
         : Math.min(
             MAX_COMPACTION_INTERVAL_MS,
-            Math.max(MIN_COMPACTION_INTERVAL_MS, retention.ms / COMPACTIONS_PER_PERIOD),
+            Math.max(MIN_COMPACTION_INTERVAL_MS, retention.ms / COMPACTIONS_PER_RETENTION_PERIOD),
           );
     this.#retentionTimer = clock.setTimer(intervalMs, () => this.#enforceRetention(node, clock, retention));
     const revision = this.#oldestRetainedRevision(retention, clock.nowMs());
@@ -138,8 +145,8 @@ export class Compactor implements HistoryLimits {
   }
 
   /** Proposes a compaction if this server leads. If it is refused, a later check proposes it again. */
-  #compact(node: CompactingNode, revision: Revision): void {
-    if (node.status().role !== "leader" || this.#machine.clusterInfo.isCorrupt) return;
+  #compact(node: NodeUsedByCompactor, revision: Revision): void {
+    if (node.status().role !== "leader" || this.#machine.clusterInfo.isBlockedByCorruptAlarm) return;
     this.#isCompacting = true;
     void node
       .execute({ kind: "compact", revision, request: null, routed: null })

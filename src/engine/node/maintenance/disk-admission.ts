@@ -11,18 +11,18 @@ import type { NodeContext } from "../node-parts.ts";
 import { mayAddData, possiblePuts } from "../../kv/commands/declarations.ts";
 import {
   WRITE_AMPLIFICATION,
-  MAX_IN_FLIGHT_DISK_FRACTION,
+  FREE_DISK_SHARE_FOR_WRITES_IN_FLIGHT,
   MAX_NEW_KEY_BYTES_ON_FULL_DISK,
   MAX_UPDATE_BYTES_ON_FULL_DISK,
-  MIN_SUCCESSOR_FREE_BYTES,
-  UPDATE_ONLY_RESERVE_FRACTION,
+  MIN_FREE_BYTES_FOR_LEADER_TRANSFER,
+  RESERVE_SHARE_FOR_EXISTING_KEYS,
   smallWriteReserveBytes,
 } from "./disk-policy.ts";
 
 /** A follower that has been silent for this many election timeouts does not count towards a majority. */
-const REPORT_EXPIRY_ELECTION_TIMEOUTS = 2;
+const ELECTION_TIMEOUTS_UNTIL_REPORT_STALE = 2;
 /** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
-const KUBERNETES_COMPACTION_WRITE = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
+const KUBERNETES_COMPACTION_EXEMPTION = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
 
 type DiskAdmissionContext = Pick<
   NodeContext,
@@ -44,19 +44,19 @@ export class DiskAdmission {
    * The free disk space that enough followers have to form a majority with this leader. With five voters, for example,
    * it is the second largest amount that a follower has recently reported.
    */
-  #majorityFreeBytes = Infinity;
+  #bytesFreeOnMajorityOfDisks = Infinity;
   /**
    * The follower that should lead if this leader's disk fills up: the one with the most free space. Null unless the
    * followers that have enough free space form a majority of the voters.
    */
-  #transferTarget: MemberId | null = null;
+  #nextLeaderIfDiskFills: MemberId | null = null;
   #nextLeaderTransferAtMs = 0;
   /**
    * The bytes that small writes have taken from the emergency disk reserve. The leader counts them itself, because
    * followers with full disks only report 0 free bytes.
    */
   #usedReserveBytes = 0;
-  #nextKubernetesCompactAtMs = 0;
+  #nextKubernetesExemptionAtMs = 0;
 
   constructor(node: DiskAdmissionContext, transfer: (to: MemberId) => void) {
     this.#node = node;
@@ -74,25 +74,25 @@ export class DiskAdmission {
     this.#isAnyFollowerLowOnDisk = this.#freeSpaceReports
       .values()
       .some((each) => each.availableBytes < Infinity);
-    this.#updateMajoritySpace();
+    this.#evaluateFreeSpaceReports();
   }
 
   tick(): void {
     const { diskSpace, clock } = this.#node;
-    if (this.#isAnyFollowerLowOnDisk || diskSpace.isNearlyFull) this.#updateMajoritySpace();
+    if (this.#isAnyFollowerLowOnDisk || diskSpace.isNearlyFull) this.#evaluateFreeSpaceReports();
     if (
-      Math.min(diskSpace.availableBytes, this.#majorityFreeBytes) >
+      Math.min(diskSpace.availableBytes, this.#bytesFreeOnMajorityOfDisks) >
       WRITE_AMPLIFICATION * MAX_UPDATE_BYTES_ON_FULL_DISK
     )
       this.#usedReserveBytes = 0;
     if (
-      this.#transferTarget === null ||
+      this.#nextLeaderIfDiskFills === null ||
       !diskSpace.isNearlyFull ||
       clock.nowMs() < this.#nextLeaderTransferAtMs
     )
       return;
-    this.#nextLeaderTransferAtMs = clock.nowMs() + this.#reportExpiryMs;
-    this.#transferLeadership(this.#transferTarget);
+    this.#nextLeaderTransferAtMs = clock.nowMs() + this.#maxFreeSpaceReportAgeMs;
+    this.#transferLeadership(this.#nextLeaderIfDiskFills);
   }
 
   /**
@@ -101,10 +101,10 @@ export class DiskAdmission {
    */
   rejectionReason(command: Buffer, inFlightBytes: number): "diskFull" | "overloaded" | null {
     const { diskSpace, raft } = this.#node;
-    const availableBytes = Math.min(diskSpace.availableBytes, this.#majorityFreeBytes);
+    const availableBytes = Math.min(diskSpace.availableBytes, this.#bytesFreeOnMajorityOfDisks);
     if (
       WRITE_AMPLIFICATION * (command.length + inFlightBytes) <=
-      MAX_IN_FLIGHT_DISK_FRACTION * availableBytes
+      FREE_DISK_SHARE_FOR_WRITES_IN_FLIGHT * availableBytes
     )
       return null;
     if (raft.status().role !== "leader") return null;
@@ -112,8 +112,8 @@ export class DiskAdmission {
     if (!mayAddData(decoded)) return null;
     if (WRITE_AMPLIFICATION * command.length <= availableBytes)
       return inFlightBytes === 0 ? null : "overloaded";
-    this.#updateMajoritySpace();
-    if (this.#transferTarget !== null) return "overloaded";
+    this.#evaluateFreeSpaceReports();
+    if (this.#nextLeaderIfDiskFills !== null) return "overloaded";
     return this.#tryUseDiskReserve(decoded, command.length) ? null : "diskFull";
   }
 
@@ -127,49 +127,51 @@ export class DiskAdmission {
     const puts = possiblePuts(command);
     if (puts.length === 0 || bytes > MAX_UPDATE_BYTES_ON_FULL_DISK) return false;
     const isOfCompactor =
-      bytes <= KUBERNETES_COMPACTION_WRITE.maxBytes &&
-      puts.every(({ key }) => key === KUBERNETES_COMPACTION_WRITE.key);
+      bytes <= KUBERNETES_COMPACTION_EXEMPTION.maxBytes &&
+      puts.every(({ key }) => key === KUBERNETES_COMPACTION_EXEMPTION.key);
     const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
     if (addsKeys && bytes > MAX_NEW_KEY_BYTES_ON_FULL_DISK) return false;
     const shareBytes = smallWriteReserveBytes(store.segments.totalBytes);
-    const leftBytes = Math.min(diskSpace.smallWriteBudgetBytes, shareBytes - this.#usedReserveBytes);
+    const leftBytes = Math.min(diskSpace.bytesLeftForSmallWrites, shareBytes - this.#usedReserveBytes);
     if (
       WRITE_AMPLIFICATION * bytes <=
-      leftBytes - (addsKeys ? UPDATE_ONLY_RESERVE_FRACTION * shareBytes : 0)
+      leftBytes - (addsKeys ? RESERVE_SHARE_FOR_EXISTING_KEYS * shareBytes : 0)
     ) {
       this.#usedReserveBytes += WRITE_AMPLIFICATION * bytes;
       return true;
     }
-    if (!isOfCompactor || clock.nowMs() < this.#nextKubernetesCompactAtMs) return false;
-    this.#nextKubernetesCompactAtMs = clock.nowMs() + KUBERNETES_COMPACTION_WRITE.pauseMs;
+    if (!isOfCompactor || clock.nowMs() < this.#nextKubernetesExemptionAtMs) return false;
+    this.#nextKubernetesExemptionAtMs = clock.nowMs() + KUBERNETES_COMPACTION_EXEMPTION.pauseMs;
     return true;
   }
 
-  get #reportExpiryMs(): number {
+  get #maxFreeSpaceReportAgeMs(): number {
     return (
-      REPORT_EXPIRY_ELECTION_TIMEOUTS * this.#node.raftOptions.electionTimeoutMaxTicks * this.#node.tickMs
+      ELECTION_TIMEOUTS_UNTIL_REPORT_STALE *
+      this.#node.raftOptions.electionTimeoutMaxTicks *
+      this.#node.tickMs
     );
   }
 
-  #updateMajoritySpace(): void {
+  #evaluateFreeSpaceReports(): void {
     const { raft, clock } = this.#node;
     const { id, role, configuration } = raft.status();
-    this.#majorityFreeBytes = Infinity;
-    this.#transferTarget = null;
+    this.#bytesFreeOnMajorityOfDisks = Infinity;
+    this.#nextLeaderIfDiskFills = null;
     if (role !== "leader") return;
     const voters = configuration.filter(({ voter }) => voter);
     const others = voters
       .flatMap((voter) => {
         const report = voter.id === id ? undefined : this.#freeSpaceReports.get(voter.id);
-        const isRecent = report !== undefined && clock.nowMs() - report.atMs < this.#reportExpiryMs;
+        const isRecent = report !== undefined && clock.nowMs() - report.atMs < this.#maxFreeSpaceReportAgeMs;
         return isRecent ? [{ id: voter.id, availableBytes: report.availableBytes }] : [];
       })
       .toSorted(
         (a, b) => Number(a.availableBytes < b.availableBytes) - Number(a.availableBytes > b.availableBytes),
       );
     const needed = majority(voters.length);
-    this.#majorityFreeBytes = others[needed - 2]?.availableBytes ?? Infinity;
-    if ((others[needed - 1]?.availableBytes ?? 0) >= MIN_SUCCESSOR_FREE_BYTES)
-      this.#transferTarget = others[0]?.id ?? null;
+    this.#bytesFreeOnMajorityOfDisks = others[needed - 2]?.availableBytes ?? Infinity;
+    if ((others[needed - 1]?.availableBytes ?? 0) >= MIN_FREE_BYTES_FOR_LEADER_TRANSFER)
+      this.#nextLeaderIfDiskFills = others[0]?.id ?? null;
   }
 }

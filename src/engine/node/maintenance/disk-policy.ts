@@ -11,17 +11,17 @@ export const WRITE_AMPLIFICATION = 2;
  * When less disk space than this is available, obsolete files are deleted early. A member writes about this much
  * between two checkpoints.
  */
-export const RECLAIM_BELOW_FREE_BYTES = 256 * MIB;
+export const LOW_DISK_SPACE_THRESHOLD_BYTES = 256 * MIB;
 /**
  * Writes in flight may use only this fraction of the available disk space, because the free space that followers report
  * does not include the latest entries.
  */
-export const MAX_IN_FLIGHT_DISK_FRACTION = 1 / 4;
+export const FREE_DISK_SHARE_FOR_WRITES_IN_FLIGHT = 1 / 4;
 /**
  * A leader with a full disk transfers leadership only if followers have this much free space. Otherwise leadership
  * would keep moving between members whose disks are equally full.
  */
-export const MIN_SUCCESSOR_FREE_BYTES = 8 * MIB;
+export const MIN_FREE_BYTES_FOR_LEADER_TRANSFER = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
 export const MAX_UPDATE_BYTES_ON_FULL_DISK = 64 * 1024;
 /** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
@@ -30,11 +30,11 @@ export const MAX_NEW_KEY_BYTES_ON_FULL_DISK = 1024;
  * On a full disk, small writes get a budget from the emergency disk reserve. This fraction of the budget is only for
  * updates of existing keys, so that new keys cannot use up all of it.
  */
-export const UPDATE_ONLY_RESERVE_FRACTION = 3 / 4;
+export const RESERVE_SHARE_FOR_EXISTING_KEYS = 3 / 4;
 /** Low disk space never shrinks the history below this size, so that watches survive when another program fills the disk. */
-export const MIN_HISTORY_BYTES = 16 * MIB;
+export const HISTORY_BYTES_KEPT_ON_FULL_DISK = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */
-export const DAMAGED_COPY_DISK_FRACTION = 0.1;
+export const FREE_DISK_SHARE_FOR_DAMAGED_FILE = 0.1;
 /** `raftkv check` warns when a member has less free disk space than this. */
 export const LOW_DISK_WARNING_BYTES = 16 * MIB;
 
@@ -43,26 +43,26 @@ export const LOW_DISK_WARNING_BYTES = 16 * MIB;
  * data that is still buffered in memory.
  */
 const FIXED_RESERVE_UNITS = 2;
-const MAX_CLEANUP_RESERVE_BYTES = 256 * MIB;
+const MAX_BYTES_RESERVED_FOR_COMPACTION = 256 * MIB;
 /** The disk space that is left free in addition to the emergency reserve, so that ordinary writes never need the reserve. */
-const FREE_MARGIN_RESERVE_UNITS = 1;
+const SAFETY_MARGIN_IN_RESERVE_UNITS = 1;
 /**
  * The disk counts as nearly full when fewer than this many units (1 MiB each on a real disk) are available, because the
- * largest put then no longer fits. To avoid flapping, the state ends only at NEARLY_FULL_EXIT_RESERVE_UNITS.
+ * largest put then no longer fits. To avoid flapping, the state ends only at FREE_UNITS_TO_EXIT_NEARLY_FULL.
  */
-const NEARLY_FULL_ENTER_RESERVE_UNITS = 3;
-const NEARLY_FULL_EXIT_RESERVE_UNITS = 5;
+const FREE_UNITS_TO_ENTER_NEARLY_FULL = 3;
+const FREE_UNITS_TO_EXIT_NEARLY_FULL = 5;
 
 export interface DiskMeasurement {
   /** The free disk space, or Infinity if the file system reports no size. */
   readonly freeBytes: number;
   /** The current size of the reserve file, which holds disk space for deleting and compacting on a full disk. */
-  readonly reserveFileBytes: number;
+  readonly bytesInReserveFile: number;
   /** The granularity in which the reserve file is sized: 1 MiB on a real disk. */
   readonly reserveUnitBytes: number;
   readonly totalSegmentBytes: number;
   readonly largestSegmentBytes: number;
-  readonly liveKeyBytes: number;
+  readonly liveKeyBytesWithoutValues: number;
   readonly checkpointBytes: number;
 }
 
@@ -72,31 +72,35 @@ export interface DiskBudget {
   readonly allocatableReserveBytes: number;
   readonly availableBytes: number;
   /** The bytes of the emergency disk reserve that small writes may still use. */
-  readonly smallWriteBudgetBytes: number;
+  readonly bytesLeftForSmallWrites: number;
   readonly isNearlyFull: boolean;
 }
 
 /** Divides the disk space between the reserve and new data. */
 export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget {
-  const { freeBytes, reserveFileBytes, reserveUnitBytes } = disk;
+  const { freeBytes, bytesInReserveFile, reserveUnitBytes } = disk;
   // Freeing space on a full disk first takes space: a tombstone for each key, a copy of the live records of the segment
   // being garbage-collected (up to two thirds of it), and two checkpoints.
-  const bytes = disk.liveKeyBytes + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
+  const bytes =
+    disk.liveKeyBytesWithoutValues + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
   const cleanupBytes = Math.min(
-    MAX_CLEANUP_RESERVE_BYTES,
+    MAX_BYTES_RESERVED_FOR_COMPACTION,
     reserveUnitBytes * (FIXED_RESERVE_UNITS + Math.round(bytes / reserveUnitBytes)),
   );
   const reserveBytes = cleanupBytes + smallWriteReserveBytes(disk.totalSegmentBytes, reserveUnitBytes);
-  const marginBytes = FREE_MARGIN_RESERVE_UNITS * reserveUnitBytes;
-  const availableBytes = Math.max(0, freeBytes + reserveFileBytes - reserveBytes - marginBytes);
+  const marginBytes = SAFETY_MARGIN_IN_RESERVE_UNITS * reserveUnitBytes;
+  const availableBytes = Math.max(0, freeBytes + bytesInReserveFile - reserveBytes - marginBytes);
   return {
     reserveBytes,
-    allocatableReserveBytes: Math.min(reserveBytes, reserveFileBytes + Math.max(0, freeBytes - marginBytes)),
+    allocatableReserveBytes: Math.min(
+      reserveBytes,
+      bytesInReserveFile + Math.max(0, freeBytes - marginBytes),
+    ),
     availableBytes,
-    smallWriteBudgetBytes: Math.max(0, freeBytes + reserveFileBytes - cleanupBytes),
+    bytesLeftForSmallWrites: Math.max(0, freeBytes + bytesInReserveFile - cleanupBytes),
     isNearlyFull:
       availableBytes <
-      reserveUnitBytes * (wasShort ? NEARLY_FULL_EXIT_RESERVE_UNITS : NEARLY_FULL_ENTER_RESERVE_UNITS),
+      reserveUnitBytes * (wasShort ? FREE_UNITS_TO_EXIT_NEARLY_FULL : FREE_UNITS_TO_ENTER_NEARLY_FULL),
   };
 }
 

@@ -2,7 +2,7 @@ import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
 import { isOutOfDescriptors } from "../../storage/fs/reserve.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
-import { RECLAIM_BELOW_FREE_BYTES } from "./disk-policy.ts";
+import { LOW_DISK_SPACE_THRESHOLD_BYTES } from "./disk-policy.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 
@@ -12,7 +12,7 @@ export class DiskSpace {
   availableBytes = Infinity;
   isNearlyFull = false;
   /** The bytes of the emergency disk reserve that small writes may still use. Set by reserve-keeper.ts. */
-  smallWriteBudgetBytes = Infinity;
+  bytesLeftForSmallWrites = Infinity;
   /** Whether the last attempt to store a leader's snapshot failed for lack of space. Set by snapshot-receiver.ts. */
   lackedSpaceForSnapshot = false;
   /** Called with the free disk space after each measurement, or with null if the file system reports no size. */
@@ -22,7 +22,7 @@ export class DiskSpace {
   #isFull = false;
   #lacksDescriptors = false;
   #failedWriteCount = 0;
-  #pendingRetry: {
+  #pendingRetryAfterFullDisk: {
     readonly timer: Timer;
     readonly retry: PromiseWithResolvers<void>;
     readonly error: RaftKvError;
@@ -43,13 +43,13 @@ export class DiskSpace {
   }
 
   /** Whether writes or an incoming snapshot are blocked by a lack of disk space, so that deleting files would help. */
-  get isBlockedOnSpace(): boolean {
+  get lacksSpaceForWritesOrSnapshot(): boolean {
     return this.isNearlyFull || this.lackedSpaceForSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }
 
   /** Whether disk space is low, so that files are reclaimed early and the free space is reported to the leader. */
   get isLowOnSpace(): boolean {
-    return this.availableBytes < RECLAIM_BELOW_FREE_BYTES;
+    return this.availableBytes < LOW_DISK_SPACE_THRESHOLD_BYTES;
   }
 
   /** Calls `onChange` whenever the disk becomes full or has space again. */
@@ -65,15 +65,15 @@ export class DiskSpace {
     if (this.#isClosed) return Promise.reject(refusal);
     this.#lacksDescriptors = isOutOfDescriptors(refusal);
     this.#setFull(true, refusal.message);
-    if (this.#pendingRetry !== null) return this.#pendingRetry.retry.promise;
+    if (this.#pendingRetryAfterFullDisk !== null) return this.#pendingRetryAfterFullDisk.retry.promise;
     this.#failedWriteCount += 1;
     const delayMs = backoffMs(BACKOFF, this.#failedWriteCount);
     const retry = Promise.withResolvers<void>();
     const timer = this.#clock.setTimer(delayMs, () => {
-      this.#pendingRetry = null;
+      this.#pendingRetryAfterFullDisk = null;
       retry.resolve();
     });
-    this.#pendingRetry = { timer, retry, error: refusal };
+    this.#pendingRetryAfterFullDisk = { timer, retry, error: refusal };
     return retry.promise;
   }
 
@@ -86,9 +86,9 @@ export class DiskSpace {
   /** Rejects the pending calls of `waitToRetryWrite`, and all later ones. */
   close(): void {
     this.#isClosed = true;
-    this.#pendingRetry?.timer.cancel();
-    this.#pendingRetry?.retry.reject(this.#pendingRetry.error);
-    this.#pendingRetry = null;
+    this.#pendingRetryAfterFullDisk?.timer.cancel();
+    this.#pendingRetryAfterFullDisk?.retry.reject(this.#pendingRetryAfterFullDisk.error);
+    this.#pendingRetryAfterFullDisk = null;
   }
 
   #setFull(isFull: boolean, why: string): void {

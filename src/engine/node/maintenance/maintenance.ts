@@ -1,7 +1,7 @@
 /** The background work of a node on its files: snapshots, freeing space, the disk reserve, scrubbing and repair. */
 import type { RaftStatus } from "../../raft/status.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
-import { type LinearizableReads, requireReady } from "../linearizable-reads.ts";
+import { type LinearizableReads, requireReadyToRead } from "../linearizable-reads.ts";
 import type { Messenger } from "../messenger.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ScrubScheduler } from "../repair/scrub-scheduler.ts";
@@ -13,7 +13,7 @@ import { ReserveKeeper } from "./reserve-keeper.ts";
 import { StoreMaintenance } from "./store-maintenance.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
-export class Maintenance {
+export class MaintenanceTasks {
   readonly snapshotReceiver: SnapshotReceiver;
   readonly snapshotTaker: SnapshotTaker;
   readonly storeMaintenance: StoreMaintenance;
@@ -38,7 +38,7 @@ export class Maintenance {
     this.valueRepair = new ValueRepair(context, () => this.snapshotTaker.recordSegmentRepair());
     context.machine.onBeforeStoreReplaced = () => {
       this.snapshotTaker.beforeStoreReplaced();
-      this.storeMaintenance.retireCurrentStore();
+      this.storeMaintenance.releaseStoreAfterLastReader();
     };
   }
 
@@ -50,7 +50,8 @@ export class Maintenance {
    * or "overloaded".
    */
   async takeSnapshot(): Promise<SnapshotInfo> {
-    if (this.#context.raft.status().role === "leader") requireReady(await this.#reads.waitUntilReadable());
+    if (this.#context.raft.status().role === "leader")
+      requireReadyToRead(await this.#reads.waitUntilReadable());
     await this.valueRepair.untilRepaired();
     return this.snapshotTaker.takeNow();
   }
@@ -77,8 +78,8 @@ export class Maintenance {
 
   afterTurn(status: RaftStatus): void {
     this.#scrubScheduler.reportRepairedFiles();
-    this.#reserveKeeper?.deductWrittenBytes();
-    this.#retention?.sweepIfDiskFull();
+    this.#reserveKeeper?.deductWritesFromAvailableSpace();
+    this.#retention?.deleteHeldFilesIfDiskFull();
     this.snapshotTaker.startSnapshotIfDue(status);
     this.snapshotReceiver.discardIfObsolete();
     this.valueRepair.startDueRepairs();

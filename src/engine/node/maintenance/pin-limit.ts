@@ -2,7 +2,7 @@
  * Evicts slow readers before the store reaches a limit (rule W8). Their pins keep compacted revisions from being freed.
  * An evicted watch is cancelled as compacted, and an evicted range or backup fails.
  */
-import type { Pins, StoreLimitPressure } from "../../kv/store/pins.ts";
+import type { Pins, StoreSizeLimitPressure } from "../../kv/store/pins.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
@@ -10,36 +10,36 @@ import type { NodeContext } from "../node-parts.ts";
  * Slow readers are cancelled when the store uses this fraction of its quota, memory or disk. Automatic compaction
  * starts at a lower fraction, and etcd's quota alert fires only at a higher one.
  */
-const EVICT_AT_USED_FRACTION = 0.92;
+const STORE_FULLNESS_TO_EVICT_READERS = 0.92;
 
 /**
  * While a slow reader blocks a compaction, the store may use up this fraction of its remaining space before the reader
  * is cancelled. Without this allowance, a nearly full store could not finish sending large responses.
  */
-const PINNABLE_FREE_SPACE_FRACTION = 1 / 4;
+const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
 
 /**
  * How much further the history may grow while a slow reader blocks its compaction, as a fraction of the history limit.
  * The reader is not cancelled as soon as the limit is reached, because a single revision can exceed the limit, and
  * watches need time to send that revision.
  */
-const PINNED_HISTORY_GROWTH_FRACTION = 1 / 8;
+const HISTORY_LIMIT_OVERSHOOT_FRACTION = 1 / 8;
 
 /**
  * The delay before eviction is tried again after it found no reader to cancel, for example because the only slow reader
  * is an active backup. Attempts are spaced out because each one scans all readers.
  */
-const EVICTION_RETRY_MS = 100;
+const READER_EVICTION_RETRY_MS = 100;
 
 /** How long a write waits for compacted versions to be freed. This is less than the client's timeout of 7 s. */
-const VERSION_FREEING_TIMEOUT_MS = 4000;
+const MAX_WAIT_FOR_FREED_SPACE_MS = 4000;
 
 type SlowReaderEvictorContext = Pick<
   NodeContext,
   "machine" | "history" | "diskSpace" | "clock" | "wake" | "onEvent"
 >;
 
-interface HistorySize {
+interface ChangeHistorySize {
   readonly length: number;
   readonly retainedBytes: number;
 }
@@ -52,7 +52,7 @@ export class SlowReaderEvictor {
    * The size of the history, and how full the store was, when a slow reader first prevented compacted versions from
    * being freed. Null while no reader prevents that.
    */
-  #historySizeAtPinStart: (HistorySize & { readonly usedShare: number }) | null = null;
+  #historySizeAtPinStart: (ChangeHistorySize & { readonly usedShare: number }) | null = null;
   #versionsFreedWaiter: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
   #nextEvictionAtMs = 0;
 
@@ -65,13 +65,13 @@ export class SlowReaderEvictor {
     this.#replacedStorePins.push(this.#node.machine.store.segments.pins);
   }
 
-  /** Frees all compacted versions, evicting readers that still use them. Resolves when that is done, or after VERSION_FREEING_TIMEOUT_MS. */
+  /** Frees all compacted versions, evicting readers that still use them. Resolves when that is done, or after MAX_WAIT_FOR_FREED_SPACE_MS. */
   freeCompactedVersions(): Promise<void> {
     const { machine, clock, wake } = this.#node;
-    if (!machine.store.reclaimer.hasVersionsToFree) return Promise.resolve();
+    if (!machine.store.spaceReclaimer.hasVersionsToFree) return Promise.resolve();
     this.#versionsFreedWaiter ??= {
       freed: Promise.withResolvers(),
-      timer: clock.setTimer(VERSION_FREEING_TIMEOUT_MS, () => this.stop()),
+      timer: clock.setTimer(MAX_WAIT_FOR_FREED_SPACE_MS, () => this.stop()),
     };
     this.#nextEvictionAtMs = 0;
     wake();
@@ -86,11 +86,11 @@ export class SlowReaderEvictor {
   }
 
   /** Evicts slow readers if the store is near a limit. Called after each step of store maintenance. */
-  evictIfNearLimit(): void {
+  evictReadersIfNearSpaceLimit(): void {
     const { machine, history: limits, clock, wake, onEvent } = this.#node;
-    const { reclaimer, compactedRevision, history, segments } = machine.store;
-    if (!reclaimer.hasVersionsToFree) this.stop();
-    const isPinned = reclaimer.hasVersionsToFree && segments.pins.oldestRevision < compactedRevision;
+    const { spaceReclaimer, compactedRevision, history, segments } = machine.store;
+    if (!spaceReclaimer.hasVersionsToFree) this.stop();
+    const isPinned = spaceReclaimer.hasVersionsToFree && segments.pins.oldestRevision < compactedRevision;
     if (!isPinned) this.#historySizeAtPinStart = null;
     else
       this.#historySizeAtPinStart ??= {
@@ -106,25 +106,25 @@ export class SlowReaderEvictor {
     let readers = segments.pins.evictBefore(compactedRevision, pressure);
     for (const pins of this.#replacedStorePins) readers += pins.evictBefore(Infinity, pressure);
     if (readers === 0) {
-      this.#nextEvictionAtMs = clock.nowMs() + EVICTION_RETRY_MS;
+      this.#nextEvictionAtMs = clock.nowMs() + READER_EVICTION_RETRY_MS;
       return;
     }
     onEvent({ kind: "slowClientsDropped", readers, compactedRevision });
     wake();
   }
 
-  #storagePressure(): StoreLimitPressure | null {
+  #storagePressure(): StoreSizeLimitPressure | null {
     const { machine, history: limits, diskSpace } = this.#node;
     const { usedShare = 0 } = limits;
     if (usedShare >= 1 || diskSpace.isFull || this.#versionsFreedWaiter !== null) return "reached";
     const { history } = machine.store;
     const before = this.#historySizeAtPinStart ?? history;
-    const isBeyond = (size: keyof HistorySize, limit: number): boolean =>
-      history[size] > Math.max(limit, before[size] + PINNED_HISTORY_GROWTH_FRACTION * limit);
+    const isBeyond = (size: keyof ChangeHistorySize, limit: number): boolean =>
+      history[size] > Math.max(limit, before[size] + HISTORY_LIMIT_OVERSHOOT_FRACTION * limit);
     const shareBefore = this.#historySizeAtPinStart?.usedShare ?? 0;
     const nearShare = Math.max(
-      EVICT_AT_USED_FRACTION,
-      shareBefore + PINNABLE_FREE_SPACE_FRACTION * (1 - shareBefore),
+      STORE_FULLNESS_TO_EVICT_READERS,
+      shareBefore + FREE_SPACE_SHARE_FOR_SLOW_READERS * (1 - shareBefore),
     );
     const isNear =
       usedShare >= nearShare ||

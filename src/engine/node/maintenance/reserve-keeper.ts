@@ -9,7 +9,7 @@ const LOW_DISK_MEASURE_INTERVAL_MS = 100;
  * The disk is measured again once this member has used this fraction of the space available for new data. Counting this
  * member's writes is not enough, because several members may share a disk.
  */
-const REMEASURE_FREE_SPACE_FRACTION = 1 / 16;
+const FREE_SHARE_USED_BEFORE_REMEASURING = 1 / 16;
 
 type ReserveKeeperContext = Pick<
   NodeContext,
@@ -40,7 +40,7 @@ export class ReserveKeeper {
   }
 
   /** Subtracts newly written data from the available space. Called during housekeeping. */
-  deductWrittenBytes(): void {
+  deductWritesFromAvailableSpace(): void {
     const { machine, diskSpace } = this.#node;
     const takenBytes =
       WRITE_AMPLIFICATION * (machine.store.segments.totalBytes - this.#lastMeasuredSegmentBytes);
@@ -48,7 +48,7 @@ export class ReserveKeeper {
     diskSpace.availableBytes = Math.max(0, this.#lastMeasuredAvailableBytes - takenBytes);
     if (
       takenBytes >
-      REMEASURE_FREE_SPACE_FRACTION *
+      FREE_SHARE_USED_BEFORE_REMEASURING *
         Math.max(this.#reserve.sizingUnitBytes, this.#lastMeasuredAvailableBytes)
     )
       this.#startMeasurement();
@@ -71,10 +71,10 @@ export class ReserveKeeper {
     return {
       totalSegmentBytes: segments.totalBytes,
       largestSegmentBytes,
-      liveKeyBytes: (machine.keyCount / Math.max(1, versions.count)) * keyBytes,
+      liveKeyBytesWithoutValues: (machine.keyCount / Math.max(1, versions.count)) * keyBytes,
       checkpointBytes: storage.snapshotFile?.size ?? 0,
       freeBytes: (await this.#reserve.measureFreeDiskBytes()) ?? Infinity,
-      reserveFileBytes: this.#reserve.size,
+      bytesInReserveFile: this.#reserve.size,
       reserveUnitBytes: this.#reserve.sizingUnitBytes,
     };
   }
@@ -95,15 +95,15 @@ export class ReserveKeeper {
     if (reserve.size !== budget.reserveBytes) {
       // Recompute the budget, because a write may have drawn on the reserve since the measurement.
       await reserve.resize((heldBytes) => {
-        budget = diskBudget({ ...disk, reserveFileBytes: heldBytes }, diskSpace.isNearlyFull);
+        budget = diskBudget({ ...disk, bytesInReserveFile: heldBytes }, diskSpace.isNearlyFull);
         return budget.allocatableReserveBytes;
       });
     }
     const { reserveBytes, isNearlyFull } = budget;
     this.#lastMeasuredAvailableBytes = diskSpace.availableBytes = budget.availableBytes;
-    diskSpace.smallWriteBudgetBytes = budget.smallWriteBudgetBytes;
+    diskSpace.bytesLeftForSmallWrites = budget.bytesLeftForSmallWrites;
     this.#lastMeasuredSegmentBytes = disk.totalSegmentBytes;
-    this.deductWrittenBytes();
+    this.deductWritesFromAvailableSpace();
     const isHurried = diskSpace.isLowOnSpace || reserve.size < reserveBytes;
     this.#nextMeasurementAtMs =
       clock.nowMs() + (isHurried ? LOW_DISK_MEASURE_INTERVAL_MS : MEASURE_INTERVAL_MS);

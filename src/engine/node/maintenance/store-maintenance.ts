@@ -14,12 +14,12 @@ const SEGMENT_GC_PAUSE_MS = 2;
 /** The retry delay after a write fails on a full disk. */
 const DISK_FULL_RETRY_MS = 500;
 /** Start writeback after this many new chunks, because a backlog of dirty pages can delay the log's fsync. */
-const WRITE_BACK_AFTER_CHUNKS = 1.5;
+const DIRTY_CHUNKS_BEFORE_WRITEBACK = 1.5;
 /**
  * A put with `ignore_value` copies the key's old value into memory. To bound that memory, applying pauses once this
  * many chunks have been copied while one segment write is in progress.
  */
-const MAX_COPIED_VALUE_CHUNKS = 16;
+const MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE = 16;
 
 export class StoreMaintenance {
   readonly slowReaderEvictor: SlowReaderEvictor;
@@ -27,11 +27,11 @@ export class StoreMaintenance {
   /** The segments of replaced stores, kept until their last readers finish. */
   #replacedStoreSegments: SegmentSet[] = [];
   /** The segments of the store that a standby is building from a full copy of its source. */
-  #standbyFullCopySegments: SegmentSet | null = null;
+  #segmentsOfStoreBeingLoaded: SegmentSet | null = null;
   #segmentWriteInProgress: Promise<void> | null = null;
-  /** The value of the store's `rewrittenValueBytes` counter when the current segment write began. */
-  #copiedValueBytesAtWriteStart = 0;
-  #writeBackInProgress: Promise<void> | null = null;
+  /** The value of the store's `bytesCopiedByIgnoreValuePuts` counter when the current segment write began. */
+  #rewrittenBytesBeforeSegmentWrite = 0;
+  #dirtyPageFlushInProgress: Promise<void> | null = null;
   /** While set, `#writeRetryTimer` suspends segment writes, and `#gcPauseTimer` suspends garbage collection. */
   #writeRetryTimer: Timer | null = null;
   #gcPauseTimer: Timer | null = null;
@@ -57,7 +57,7 @@ export class StoreMaintenance {
     try {
       const startMs = clock.nowMs();
       const lacksSpace = diskSpace.isFull || (diskSpace.isLowOnSpace && owesCheckpoint);
-      const done = store.reclaimer.reclaimStep(!isWriting && this.#gcPauseTimer === null && !lacksSpace);
+      const done = store.spaceReclaimer.reclaimStep(!isWriting && this.#gcPauseTimer === null && !lacksSpace);
       if (done === "freed") {
         meter?.recordCompactionStep(clock.nowMs() - startMs);
         wake();
@@ -73,13 +73,13 @@ export class StoreMaintenance {
       if (!(error instanceof RaftKvError)) throw error;
       return fail(error);
     }
-    this.slowReaderEvictor.evictIfNearLimit();
-    this.#trackFullCopyStore();
+    this.slowReaderEvictor.evictReadersIfNearSpaceLimit();
+    this.#trackStoreBeingLoaded();
     if (isWriting) return;
     const segments = store.segments.hasPendingIo
       ? store.segments
-      : this.#standbyFullCopySegments?.hasPendingIo
-        ? this.#standbyFullCopySegments
+      : this.#segmentsOfStoreBeingLoaded?.hasPendingIo
+        ? this.#segmentsOfStoreBeingLoaded
         : this.#replacedStoreSegments.find((each) => each.hasPendingIo);
     if (segments !== undefined) this.#segmentWriteInProgress = this.#writeSegmentsToDisk(segments);
   }
@@ -89,7 +89,7 @@ export class StoreMaintenance {
    * `ignore_value` puts, would pile up in memory.
    */
   get mustPauseApplying(): boolean {
-    if (this.#exceedsCopiedValueLimit) return true;
+    if (this.#haveIgnoreValuePutsCopiedTooMuch) return true;
     return (
       this.#node.machine.storeBeingLoaded?.segments.hasPendingIo === true &&
       (this.#segmentWriteInProgress !== null || this.#writeRetryTimer !== null)
@@ -97,46 +97,46 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether applying must pause because puts with `ignore_value` have copied more than MAX_COPIED_VALUE_CHUNKS chunks
+   * Whether applying must pause because puts with `ignore_value` have copied more than MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE chunks
    * of values into memory. It is false while a segment write waits to be retried on a full disk, because applying later
    * entries may free space.
    */
-  get #exceedsCopiedValueLimit(): boolean {
+  get #haveIgnoreValuePutsCopiedTooMuch(): boolean {
     if (this.#segmentWriteInProgress === null) return false;
     const { counts, segments } = this.#node.machine.store;
     return (
-      counts.rewrittenValueBytes - this.#copiedValueBytesAtWriteStart >
-      MAX_COPIED_VALUE_CHUNKS * segments.tuning.chunkBytes
+      counts.bytesCopiedByIgnoreValuePuts - this.#rewrittenBytesBeforeSegmentWrite >
+      MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE * segments.tuning.chunkBytes
     );
   }
 
   /** Called before the store is replaced. Marks its segments for release once their last readers have finished. */
-  retireCurrentStore(): void {
-    if (this.#standbyFullCopySegments === this.#node.machine.store.segments)
-      this.#standbyFullCopySegments = null;
-    this.#retireSegments(this.#node.machine.store.segments);
+  releaseStoreAfterLastReader(): void {
+    if (this.#segmentsOfStoreBeingLoaded === this.#node.machine.store.segments)
+      this.#segmentsOfStoreBeingLoaded = null;
+    this.#releaseSegmentsAfterLastReader(this.#node.machine.store.segments);
     this.slowReaderEvictor.trackReplacedStore();
   }
 
-  #retireSegments(segments: SegmentSet): void {
-    segments.retireAll();
-    if (segments.hasRetiredSegments) this.#replacedStoreSegments.push(segments);
+  #releaseSegmentsAfterLastReader(segments: SegmentSet): void {
+    segments.markAllForClosing();
+    if (segments.hasSegmentsAwaitingClose) this.#replacedStoreSegments.push(segments);
   }
 
   /**
    * Tracks the store that a standby builds from a full copy. Releases its segments if the copy was refused, or
    * superseded by a snapshot.
    */
-  #trackFullCopyStore(): void {
+  #trackStoreBeingLoaded(): void {
     const { store, storeBeingLoaded } = this.#node.machine;
     const next = storeBeingLoaded?.segments ?? null;
     if (
-      this.#standbyFullCopySegments !== null &&
-      this.#standbyFullCopySegments !== next &&
-      this.#standbyFullCopySegments !== store.segments
+      this.#segmentsOfStoreBeingLoaded !== null &&
+      this.#segmentsOfStoreBeingLoaded !== next &&
+      this.#segmentsOfStoreBeingLoaded !== store.segments
     )
-      this.#retireSegments(this.#standbyFullCopySegments);
-    this.#standbyFullCopySegments = next;
+      this.#releaseSegmentsAfterLastReader(this.#segmentsOfStoreBeingLoaded);
+    this.#segmentsOfStoreBeingLoaded = next;
   }
 
   /** Resolves when this object no longer uses the storage. */
@@ -145,45 +145,45 @@ export class StoreMaintenance {
     this.slowReaderEvictor.stop();
     for (const timer of [this.#writeRetryTimer, this.#gcPauseTimer]) timer?.cancel();
     await this.#segmentWriteInProgress;
-    await this.#writeBackInProgress;
+    await this.#dirtyPageFlushInProgress;
   }
 
   async #writeSegmentsToDisk(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake, machine } = this.#node;
-    this.#copiedValueBytesAtWriteStart = machine.store.counts.rewrittenValueBytes;
+    this.#rewrittenBytesBeforeSegmentWrite = machine.store.counts.bytesCopiedByIgnoreValuePuts;
     try {
-      await storage.spill(segments);
-      if (!this.#isStopped) this.#writeBackInProgress ??= this.#writeBack(segments);
+      await storage.writeBufferedSegmentData(segments);
+      if (!this.#isStopped) this.#dirtyPageFlushInProgress ??= this.#flushDirtyPages(segments);
     } catch (error) {
       // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks appends to the
       // log.
-      if (this.#shouldRetryAfter(error))
+      if (this.#allowRetryOrFailNode(error))
         this.#writeRetryTimer = clock.setTimer(DISK_FULL_RETRY_MS, () => {
           this.#writeRetryTimer = null;
-          if (this.#standbyFullCopySegments !== null) wake();
+          if (this.#segmentsOfStoreBeingLoaded !== null) wake();
         });
     }
     this.#replacedStoreSegments = this.#replacedStoreSegments.filter(
-      ({ hasRetiredSegments }) => hasRetiredSegments,
+      ({ hasSegmentsAwaitingClose }) => hasSegmentsAwaitingClose,
     );
-    if (this.#exceedsCopiedValueLimit) wake();
+    if (this.#haveIgnoreValuePutsCopiedTooMuch) wake();
     this.#segmentWriteInProgress = null;
     if (
       this.#gcPauseTimer === null &&
       this.#writeRetryTimer === null &&
-      (segments.hasPendingIo || this.#standbyFullCopySegments !== null)
+      (segments.hasPendingIo || this.#segmentsOfStoreBeingLoaded !== null)
     )
       wake();
   }
 
-  async #writeBack({ tuning }: SegmentSet): Promise<void> {
+  async #flushDirtyPages({ tuning }: SegmentSet): Promise<void> {
     const { storage, fail } = this.#node;
-    await storage.writeBack(WRITE_BACK_AFTER_CHUNKS * tuning.chunkBytes).catch(fail);
-    this.#writeBackInProgress = null;
+    await storage.flushDirtySegmentPages(DIRTY_CHUNKS_BEFORE_WRITEBACK * tuning.chunkBytes).catch(fail);
+    this.#dirtyPageFlushInProgress = null;
   }
 
   /** Returns whether to retry a failed write. Stops the node unless the cause is a lack of disk space or file descriptors. */
-  #shouldRetryAfter(error: unknown): boolean {
+  #allowRetryOrFailNode(error: unknown): boolean {
     if (error instanceof RaftKvError && error.code === "diskFull") return !this.#isStopped;
     this.#node.fail(error);
     return false;

@@ -20,7 +20,7 @@ export interface Repair {
  * The disk is considered failing after this many repairs within one day, or after the member's files have been rebuilt
  * this many times in total.
  */
-const FAILING_DISK_REPAIR_COUNT = 3;
+const REPAIRS_TO_SUSPECT_DISK_FAILURE = 3;
 
 export class RepairTracker {
   readonly #log: Pick<Logger, "warn" | "error">;
@@ -41,10 +41,10 @@ export class RepairTracker {
 
   /** Whether repairs are so frequent that the disk should be replaced. */
   get indicatesFailingDisk(): boolean {
-    if (this.countOf("rebuild") >= FAILING_DISK_REPAIR_COUNT) return true;
+    if (this.countOf("rebuild") >= REPAIRS_TO_SUSPECT_DISK_FAILURE) return true;
     return (
       this.#recentRepairTimesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >=
-      FAILING_DISK_REPAIR_COUNT
+      REPAIRS_TO_SUSPECT_DISK_FAILURE
     );
   }
 
@@ -58,7 +58,7 @@ export class RepairTracker {
   }
 
   /** Restores the rebuild count that is saved in the member's files. */
-  restoreRebuildCount(count: number): void {
+  setRebuildCount(count: number): void {
     this.#counts.set("rebuild", count);
   }
 
@@ -66,7 +66,7 @@ export class RepairTracker {
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
     this.#recentRepairTimesMs = [...this.#recentRepairTimesMs, this.#clock.nowMs()].slice(
-      -FAILING_DISK_REPAIR_COUNT,
+      -REPAIRS_TO_SUSPECT_DISK_FAILURE,
     );
     const fields = { what, count, why };
     if (this.indicatesFailingDisk)

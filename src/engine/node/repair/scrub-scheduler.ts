@@ -16,13 +16,13 @@ const SEGMENT_CHUNK_PAUSE_MS = 250;
  * The pause for files other than segments. They are scrubbed in smaller chunks, so a shorter pause gives the same bytes
  * per second.
  */
-const NON_SEGMENT_CHUNK_PAUSE_MS = SEGMENT_CHUNK_PAUSE_MS / 8;
-/** The pause between two passes is PAUSE_TO_PASS_DURATION_RATIO times the last pass's duration, and at least MIN_PAUSE_BETWEEN_PASSES_MS. */
+const CHUNK_PAUSE_FOR_OTHER_FILES_MS = SEGMENT_CHUNK_PAUSE_MS / 8;
+/** The pause between two passes is IDLE_MS_PER_MS_OF_SCRUBBING times the last pass's duration, and at least MIN_PAUSE_BETWEEN_PASSES_MS. */
 const MIN_PAUSE_BETWEEN_PASSES_MS = 10_000;
-const PAUSE_TO_PASS_DURATION_RATIO = 5;
+const IDLE_MS_PER_MS_OF_SCRUBBING = 5;
 
 /** The retry delay after running out of file descriptors. */
-const NO_DESCRIPTORS_RETRY_MS = 500;
+const OUT_OF_FILE_DESCRIPTORS_RETRY_MS = 500;
 
 interface ScrubPass {
   /** Checks the next chunk. Resolves to whether the pass is complete. */
@@ -35,7 +35,7 @@ interface ScrubPass {
 export class ScrubScheduler {
   readonly #node: NodeContext;
   readonly #scrubber: FileScrubber | undefined;
-  readonly #passes: ScrubPass[];
+  readonly #scrubPasses: ScrubPass[];
   /**
    * Requests turns periodically until a new checkpoint has replaced a damaged file. In an idle single-member cluster,
    * nothing else might trigger a turn.
@@ -47,13 +47,13 @@ export class ScrubScheduler {
     this.#node = node;
     const scrubber = node.storage.fileScrubber;
     this.#scrubber = scrubber;
-    this.#passes = [
+    this.#scrubPasses = [
       { scrubNextChunk: () => node.storage.scrubNextChunk(), chunkPauseMs: SEGMENT_CHUNK_PAUSE_MS },
     ];
     if (scrubber === undefined) return;
-    this.#passes.push({
+    this.#scrubPasses.push({
       scrubNextChunk: () => scrubber.checkNextChunk(),
-      chunkPauseMs: NON_SEGMENT_CHUNK_PAUSE_MS,
+      chunkPauseMs: CHUNK_PAUSE_FOR_OTHER_FILES_MS,
     });
     scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
@@ -62,15 +62,15 @@ export class ScrubScheduler {
   }
 
   start(): void {
-    for (const pass of this.#passes) this.#schedule(pass, MIN_PAUSE_BETWEEN_PASSES_MS, 0);
+    for (const pass of this.#scrubPasses) this.#schedule(pass, MIN_PAUSE_BETWEEN_PASSES_MS, 0);
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    for (const { timer } of this.#passes) timer?.cancel();
+    for (const { timer } of this.#scrubPasses) timer?.cancel();
     this.#wakeTimer?.cancel();
-    await Promise.all(this.#passes.map(({ stepInProgress }) => stepInProgress));
+    await Promise.all(this.#scrubPasses.map(({ stepInProgress }) => stepInProgress));
   }
 
   /** Reports damaged files that have been replaced. Called during housekeeping. */
@@ -95,7 +95,7 @@ export class ScrubScheduler {
     pass.timer = clock.setTimer(delayMs, () => {
       const restMs = Math.max(
         MIN_PAUSE_BETWEEN_PASSES_MS,
-        PAUSE_TO_PASS_DURATION_RATIO * chunks * pass.chunkPauseMs,
+        IDLE_MS_PER_MS_OF_SCRUBBING * chunks * pass.chunkPauseMs,
       );
       pass.stepInProgress = pass.scrubNextChunk().then(
         (isOver) => {
@@ -105,7 +105,7 @@ export class ScrubScheduler {
             : this.#schedule(pass, pass.chunkPauseMs, chunks + 1);
         },
         (error: unknown) =>
-          isDiskFull(error) ? this.#schedule(pass, NO_DESCRIPTORS_RETRY_MS, chunks) : fail(error),
+          isDiskFull(error) ? this.#schedule(pass, OUT_OF_FILE_DESCRIPTORS_RETRY_MS, chunks) : fail(error),
       );
     });
   }

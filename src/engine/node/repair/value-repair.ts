@@ -5,11 +5,11 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import {
-  DamagedValue,
-  type CopySearchState,
+  DamagedValueError,
+  type IntactCopySearchState,
   type ValueIdentity,
   isIntactCopy,
-  type CopyLookupResult,
+  type IntactCopyLookupResult,
 } from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import { votersOf } from "../../raft/configuration.ts";
@@ -18,7 +18,7 @@ import { hasMajority } from "../../raft/quorum.ts";
 import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
-import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
+import type { FetchValuesRequest, FetchValuesReply } from "../peer-message.ts";
 import { readValueForRepair } from "../../kv/store/value-copy.ts";
 
 /** The limits of one request for copies of values. A value larger than MAX_BATCH_BYTES is requested on its own. */
@@ -52,7 +52,7 @@ interface RepairAttemptTimes {
 /** Returns the fields of the reply to a request for values. */
 export function lookUpRequestedValues(
   names: readonly ValueIdentity[],
-  copyOf: (name: ValueIdentity) => CopyLookupResult,
+  copyOf: (name: ValueIdentity) => IntactCopyLookupResult,
 ): Pick<FetchValuesReply, "values" | "mayHaveMore"> {
   let bytes = 0;
   const copies = names.slice(0, MAX_BATCH_VALUES).map((name) => {
@@ -68,14 +68,14 @@ export class ValueRepair {
   readonly #node: NodeContext;
   readonly #onSegmentRepaired: () => void;
   #segments: SegmentSet | null = null;
-  readonly #attemptTimes = new WeakMap<DamagedValue, RepairAttemptTimes>();
+  readonly #attemptTimestampsByValue = new WeakMap<DamagedValueError, RepairAttemptTimes>();
   /** The members that have been asked for copies and have not replied yet. */
-  readonly #awaitedMembers = new Set<MemberId>();
+  readonly #membersYetToReply = new Set<MemberId>();
   /** Each peer's last reported applied index, and when it last changed. This shows whether a lagging peer is making progress. */
   readonly #peerApplyProgress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
-  #batchInFlight: readonly DamagedValue[] | null = null;
+  #batchInFlight: readonly DamagedValueError[] | null = null;
   /** The last lost value that was logged as blocking the state machine. It is remembered so that it is logged only once. */
-  #loggedBlockingValue: DamagedValue | null = null;
+  #lastValueLoggedAsBlockingApply: DamagedValueError | null = null;
   #retryTimer: Timer | null = null;
   #isStopped = false;
 
@@ -114,7 +114,7 @@ export class ValueRepair {
     )
       return;
     const batch = this.#valuesDueForRepair();
-    if (batch.length > 0) this.#requestCopies(batch);
+    if (batch.length > 0) this.#askPeersForIntactValues(batch);
     this.#retryTimer ??= clock.setTimer(FETCH_RETRY_MS, () => {
       this.#retryTimer = null;
       wake();
@@ -131,7 +131,7 @@ export class ValueRepair {
       const { damagedValues, hasDamagedSegment } = machine.store.segments;
       const [missing] = damagedValues.unrepaired.values();
       if (missing === undefined && !hasDamagedSegment) return;
-      if (missing?.hasCopySearchFailed === true || waitedMs >= REPAIR_OVERDUE_AFTER_MS)
+      if (missing?.hasIntactCopySearchFailed === true || waitedMs >= REPAIR_OVERDUE_AFTER_MS)
         throw new RaftKvError(
           "unavailable",
           missing?.clientMessage ?? "a segment is being repaired; retry later",
@@ -140,11 +140,11 @@ export class ValueRepair {
     }
   }
 
-  handle({ values: names }: FetchValues): FetchValuesReply {
+  handleFetchValuesRequest({ values: names }: FetchValuesRequest): FetchValuesReply {
     const { store, appliedIndex } = this.#node.machine;
     const copies = lookUpRequestedValues(names, (name) => {
       const stored = readValueForRepair(store, name);
-      if (stored instanceof DamagedValue) return this.#findLocalCopy(stored);
+      if (stored instanceof DamagedValueError) return this.#findLocalCopy(stored);
       return stored ?? this.#node.storage.lookUpCopyOfDamagedValue(name);
     });
     const { revision, compactedRevision } = store;
@@ -155,20 +155,20 @@ export class ValueRepair {
    * Looks for an intact copy of a damaged value on this member. It first rereads the value, in case the disk error was
    * transient, and then searches the other files.
    */
-  #findLocalCopy({ versionId, identity }: DamagedValue): CopyLookupResult {
-    const remains = this.#node.machine.store.segments.readUnverified(versionId);
+  #findLocalCopy({ versionId, identity }: DamagedValueError): IntactCopyLookupResult {
+    const remains = this.#node.machine.store.segments.readUnverifiedValue(versionId);
     if (remains !== null && isIntactCopy(identity, remains)) return remains;
     const spare = this.#node.storage.lookUpCopyOfDamagedValue(identity);
     return spare === "none" && remains === null ? "unknown" : spare;
   }
 
-  #valuesDueForRepair(): readonly DamagedValue[] {
+  #valuesDueForRepair(): readonly DamagedValueError[] {
     const { machine, clock } = this.#node;
     const nowMs = clock.nowMs();
-    const batch: DamagedValue[] = [];
+    const batch: DamagedValueError[] = [];
     let bytes = 0;
     for (const damaged of machine.store.segments.damagedValues.unrepaired.values()) {
-      const attempts = this.#attemptTimes.getOrInsert(damaged, {
+      const attempts = this.#attemptTimestampsByValue.getOrInsert(damaged, {
         firstAttemptAtMs: nowMs,
         nextAttemptAtMs: nowMs,
       });
@@ -184,15 +184,15 @@ export class ValueRepair {
    * Requests copies of the damaged values from all other members in parallel, so that a member that is down does not
    * delay the repair.
    */
-  #requestCopies(batch: readonly DamagedValue[]): void {
+  #askPeersForIntactValues(batch: readonly DamagedValueError[]): void {
     const { raft, transport, machine, wake } = this.#node;
     const { segments } = machine.store;
     const { id: own, configuration } = raft.status();
     const others = configuration.map(({ id }) => id).filter((id) => id !== own);
-    const pending = new Set(others.filter((id) => !this.#awaitedMembers.has(id)));
+    const pending = new Set(others.filter((id) => !this.#membersYetToReply.has(id)));
     const replies = new Map<MemberId, FetchValuesReply>();
     const endIfDone = (): void => {
-      const missing = batch.filter(({ isRepairOver }) => !isRepairOver);
+      const missing = batch.filter(({ isRepairedOrCompacted }) => !isRepairedOrCompacted);
       if (this.#batchInFlight !== batch || (pending.size > 0 && missing.length > 0)) return;
       this.#batchInFlight = null;
       if (segments !== machine.store.segments) return;
@@ -201,15 +201,15 @@ export class ValueRepair {
         const own = this.#findLocalCopy(damaged);
         const mayExist =
           own === "unknown" || replies.values().some(({ mayHaveMore }) => mayHaveMore === true);
-        if (typeof own === "string") this.#handleNoCopy(damaged, replies, isComplete, mayExist);
+        if (typeof own === "string") this.#handleNoIntactCopyFound(damaged, replies, isComplete, mayExist);
         else segments.repairValue(damaged, own);
       }
     };
     this.#batchInFlight = batch;
     for (const to of others.filter((id) => pending.has(id))) {
-      this.#awaitedMembers.add(to);
+      this.#membersYetToReply.add(to);
       transport.send(to, { kind: "fetchValues", values: batch.map(({ identity }) => identity) }, (reply) => {
-        this.#awaitedMembers.delete(to);
+        this.#membersYetToReply.delete(to);
         pending.delete(to);
         if (this.#isStopped) return;
         if (reply?.kind === "fetchValuesReply" && reply.values.length === batch.length) {
@@ -230,45 +230,45 @@ export class ValueRepair {
    * Updates a value's repair state after no member has sent a copy. `isComplete` means that all members answered, and
    * `mayExist` that one of them has unread files that may hold a copy.
    */
-  #handleNoCopy(
-    damaged: DamagedValue,
+  #handleNoIntactCopyFound(
+    damaged: DamagedValueError,
     replies: ReadonlyMap<MemberId, FetchValuesReply>,
     isComplete: boolean,
     mayExist: boolean,
   ): void {
     const { clock, machine, raft, onEvent, wake, fail } = this.#node;
     const nowMs = clock.nowMs();
-    const attempts = this.#attemptTimes.getOrInsert(damaged, {
+    const attempts = this.#attemptTimestampsByValue.getOrInsert(damaged, {
       firstAttemptAtMs: nowMs,
       nextAttemptAtMs: nowMs,
     });
-    const isFinal = isComplete && [...replies].every((each) => this.#isReplyConclusive(damaged, ...each));
+    const isFinal = isComplete && [...replies].every((each) => this.#isNotFoundReplyFinal(damaged, ...each));
     const isLost = isFinal && !mayExist;
     const isOverdue = nowMs - attempts.firstAttemptAtMs >= REPAIR_OVERDUE_AFTER_MS;
-    const before = damaged.copySearchState;
-    const late: CopySearchState = isFinal ? "unreadable" : "overdue";
-    const search: CopySearchState = isLost ? "lost" : isOverdue ? late : "sought";
+    const before = damaged.intactCopySearchState;
+    const late: IntactCopySearchState = isFinal ? "unreadable" : "overdue";
+    const search: IntactCopySearchState = isLost ? "lost" : isOverdue ? late : "sought";
     attempts.nextAttemptAtMs =
       nowMs + (isLost ? LOST_VALUE_RETRY_MS : isOverdue ? OVERDUE_FETCH_RETRY_MS : FETCH_RETRY_MS);
     if (search !== before) {
-      damaged.copySearchState = search;
+      damaged.intactCopySearchState = search;
       if (isLost)
         attempts.nextAttemptAtMs =
-          nowMs + (machine.blockingDamagedValue === damaged ? FETCH_RETRY_MS : LOST_VALUE_RETRY_MS);
+          nowMs + (machine.damagedValueBlockingApply === damaged ? FETCH_RETRY_MS : LOST_VALUE_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: withoutAdvice(damaged.message) });
       damaged.notifyWaiters();
       // Garbage collection skipped the unreadable segment, so make it check again.
       if (before === "unreadable") machine.store.segments.damagedValues.reportDamagedSegment();
       return wake();
     }
-    if (machine.blockingDamagedValue !== damaged) return;
+    if (machine.damagedValueBlockingApply !== damaged) return;
     // The next log entry cannot be applied without this value. If a peer has already applied that entry, this member
     // can be rebuilt from the peer's state.
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
       appliedIndex > machine.appliedIndex ? [id] : [],
     );
-    if (isLost && ahead.length === 0 && this.#loggedBlockingValue !== damaged) {
-      this.#loggedBlockingValue = damaged;
+    if (isLost && ahead.length === 0 && this.#lastValueLoggedAsBlockingApply !== damaged) {
+      this.#lastValueLoggedAsBlockingApply = damaged;
       const what = `entry ${machine.appliedIndex + 1} and all later writes wait for ${damaged.valueDescription}. ${LOST_VALUE_RECOVERY_HINT}`;
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
@@ -281,7 +281,7 @@ export class ValueRepair {
   }
 
   /** Returns whether a peer's reply that it lacks the value is final, so that asking again would not help. */
-  #isReplyConclusive(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
+  #isNotFoundReplyFinal(damaged: DamagedValueError, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.identity.modRevision)
       return (
@@ -291,7 +291,7 @@ export class ValueRepair {
     // be discarded and need no repair. But do not wait if a damaged value blocks this member from applying the log,
     // because it would never reach that compaction.
     return (
-      reply.compactedRevision <= machine.store.compactedRevision || machine.blockingDamagedValue !== null
+      reply.compactedRevision <= machine.store.compactedRevision || machine.damagedValueBlockingApply !== null
     );
   }
 }

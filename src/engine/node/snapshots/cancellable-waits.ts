@@ -1,6 +1,6 @@
 /** A set of pending asynchronous waits that can be cancelled together. */
 export class CancellableWaits {
-  readonly #cancelCallbacks = new Set<() => void>();
+  readonly #cancellationCallbacks = new Set<() => void>();
   #isCancelled = false;
 
   get isCancelled(): boolean {
@@ -15,17 +15,17 @@ export class CancellableWaits {
     if (this.#isCancelled) return Promise.resolve(null);
     return new Promise((resolve) => {
       const settle = (value: T | null): void => {
-        this.#cancelCallbacks.delete(cancel);
+        this.#cancellationCallbacks.delete(cancel);
         resolve(value);
       };
       const cancel = (): void => settle(null);
-      this.#cancelCallbacks.add(cancel);
+      this.#cancellationCallbacks.add(cancel);
       begin(settle);
     });
   }
 
   cancel(): void {
     this.#isCancelled = true;
-    for (const cancel of this.#cancelCallbacks) cancel();
+    for (const cancel of this.#cancellationCallbacks) cancel();
   }
 }

@@ -23,10 +23,10 @@ import type { NodeContext } from "../node-parts.ts";
 import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 
 /** A leader sends one chunk at a time, so a longer queue indicates a fault. */
-export const MAX_WAITING_CHUNKS = 8;
+export const MAX_QUEUED_CHUNKS = 8;
 
 /** How long snapshots are refused after one did not fit on the disk, to leave the remaining space to the log. */
-const REFUSE_AFTER_DISK_FULL_MS = 2000;
+const COOLDOWN_AFTER_DISK_FULL_MS = 2000;
 
 /** The snapshot that is being received. */
 interface SnapshotInProgress {
@@ -42,13 +42,13 @@ export class SnapshotReceiver {
   readonly #waits = new CancellableWaits();
   /** The tail of the promise chain that handles snapshot chunks one at a time. It never rejects. */
   #chunkQueueTail: Promise<unknown> = Promise.resolve();
-  #waitingChunkCount = 0;
+  #queuedChunkCount = 0;
   #incoming: SnapshotInProgress | null = null;
   /** The received snapshot, while the Raft core decides whether to install it. */
   #pendingInstall: SnapshotContent | null = null;
   /** The index of the last snapshot that the core has installed. */
   #installedIndex: LogIndex = 0;
-  #refuseUntilMs = 0;
+  #refuseSnapshotsUntilMs = 0;
 
   constructor(node: NodeContext, askCore: (request: InstallSnapshot) => Promise<Reply>) {
     this.#node = node;
@@ -60,15 +60,15 @@ export class SnapshotReceiver {
    * durable. Rejects with RaftKvError "overloaded" or "diskFull", or with "unavailable" if the server stops.
    */
   handle(chunk: SnapshotChunk): Promise<SnapshotChunkReply> {
-    if (this.#waitingChunkCount >= MAX_WAITING_CHUNKS) {
+    if (this.#queuedChunkCount >= MAX_QUEUED_CHUNKS) {
       return Promise.reject(new RaftKvError("overloaded", "too many chunks of snapshots wait"));
     }
-    this.#waitingChunkCount += 1;
-    return this.#enqueue(() => this.#receive(chunk)).finally(() => (this.#waitingChunkCount -= 1));
+    this.#queuedChunkCount += 1;
+    return this.#enqueue(() => this.#receive(chunk)).finally(() => (this.#queuedChunkCount -= 1));
   }
 
   /** Returns the state of the snapshot that the core has installed. */
-  takeInstalledState(position: LogPosition): KvState {
+  takeReceivedState(position: LogPosition): KvState {
     const offered = this.#pendingInstall;
     assert(
       offered !== null &&
@@ -84,7 +84,7 @@ export class SnapshotReceiver {
 
   /** Drops a partly received snapshot if the log has caught up meanwhile. Called during housekeeping. */
   discardIfObsolete(): void {
-    if (this.#incoming === null || this.#waitingChunkCount > 0 || !this.#isSnapshotObsolete(this.#incoming))
+    if (this.#incoming === null || this.#queuedChunkCount > 0 || !this.#isSnapshotObsolete(this.#incoming))
       return;
     this.#enqueue(async () => {
       if (this.#incoming !== null && this.#isSnapshotObsolete(this.#incoming))
@@ -111,10 +111,10 @@ export class SnapshotReceiver {
     if (chunk.term < raft.status().currentTerm) return this.#buildChunkReply(0);
     // This server already has the snapshot's last entry, so the core can reply without the data.
     if (this.#hasEntry(chunk.info.position)) return this.#requestInstall(chunk, []);
-    if (clock.nowMs() < this.#refuseUntilMs)
+    if (clock.nowMs() < this.#refuseSnapshotsUntilMs)
       throw new RaftKvError("diskFull", "no disk space for a snapshot; retry later");
     try {
-      const file = await this.#fileFor(chunk);
+      const file = await this.#getOrCreateFileFor(chunk);
       if (file === null) return this.#buildChunkReply(0);
       if (chunk.offset === file.nextOffset && chunk.data.length > 0) await file.append(chunk.data);
       this.#node.diskSpace.lackedSpaceForSnapshot = false;
@@ -126,7 +126,7 @@ export class SnapshotReceiver {
   }
 
   /** Returns the file to append a chunk to, or null if the chunk belongs to a superseded snapshot. */
-  async #fileFor({ info, term, leaderId }: SnapshotChunk): Promise<IncomingSnapshot | null> {
+  async #getOrCreateFileFor({ info, term, leaderId }: SnapshotChunk): Promise<IncomingSnapshot | null> {
     const { storage, onEvent } = this.#node;
     if ((storage.snapshotInfo?.position.index ?? 0) < this.#installedIndex) {
       throw new RaftKvError("overloaded", "another snapshot is being installed; retry later");
@@ -153,7 +153,7 @@ export class SnapshotReceiver {
     try {
       return await this.#requestInstall(chunk, content.configuration);
     } finally {
-      // If takeInstalledState was not called, the core did not need the snapshot.
+      // If takeReceivedState was not called, the core did not need the snapshot.
       if (this.#pendingInstall !== null) await this.#discardPartialSnapshot();
       this.#pendingInstall = null;
     }
@@ -199,7 +199,7 @@ export class SnapshotReceiver {
     await this.#discardPartialSnapshot();
     if (code !== "diskFull") return this.#buildChunkReply(0);
     this.#node.diskSpace.lackedSpaceForSnapshot = true;
-    this.#refuseUntilMs = clock.nowMs() + REFUSE_AFTER_DISK_FULL_MS;
+    this.#refuseSnapshotsUntilMs = clock.nowMs() + COOLDOWN_AFTER_DISK_FULL_MS;
     throw error;
   }
 

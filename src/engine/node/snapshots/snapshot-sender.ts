@@ -13,7 +13,7 @@
 import { assert } from "../../../base/assert.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { memberOf } from "../../raft/configuration.ts";
+import { findMemberById } from "../../raft/configuration.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
@@ -49,10 +49,10 @@ export class SnapshotSender {
   /** The latest snapshot transfer to each follower. It may still be waiting for the previous transfer to end. */
   readonly #transfers = new Map<MemberId, Transfer>();
   readonly #rateLimiter: TransferRateLimiter;
-  readonly #onUnreadable: () => void;
+  readonly #onDiskReadFailed: () => void;
 
   constructor(node: NodeContext, rate: TransferRateLimiter, onUnreadable: () => void) {
-    this.#onUnreadable = onUnreadable;
+    this.#onDiskReadFailed = onUnreadable;
     this.#rateLimiter = rate;
     this.#node = node;
   }
@@ -86,7 +86,7 @@ export class SnapshotSender {
       // An unreadable snapshot is not fatal, because this server's state in memory does not depend on the file.
       if (error instanceof RaftKvError) {
         this.#node.onEvent({ kind: "snapshotUnreadable", to: transfer.to, why: describeError(error) });
-        this.#onUnreadable();
+        this.#onDiskReadFailed();
       } else {
         this.#node.fail(error);
       }
@@ -137,15 +137,15 @@ export class SnapshotSender {
     let isProbing = true;
     while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#isStillLeaderFor(request)) {
       const data = isProbing ? NO_DATA : await source.read(offset, chunkBytes);
-      await this.#pause(this.#rateLimiter.reserve(data.length));
+      await this.#pause(this.#rateLimiter.reserveAndGetDelayMs(data.length));
       const sentAtMs = clock.nowMs();
       const reply = await this.#sendChunk(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (!isProbing)
         chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
-      if (reply !== null && reply.term > term) return installSnapshotReply(reply.term, false);
+      if (reply !== null && reply.term > term) return createInstallSnapshotReply(reply.term, false);
       if (reply?.installed === true) {
         this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });
-        return installSnapshotReply(term, true);
+        return createInstallSnapshotReply(term, true);
       }
       const hasAsked = isProbing;
       isProbing = reply === null;
@@ -175,7 +175,7 @@ export class SnapshotSender {
       clock.nowMs() - progressedAtMs < MAX_FOLLOWER_SILENCE_MS &&
       this.#transfers.get(transfer.to) === transfer &&
       !diskSpace.isFull &&
-      memberOf(raft.status().configuration, transfer.to) !== null
+      findMemberById(raft.status().configuration, transfer.to) !== null
     );
   }
 
@@ -218,6 +218,6 @@ function nextChunkBytes(bytes: number, ms: number): number {
   return Math.max(MIN_CHUNK_BYTES, Math.floor(bytes * Math.min(2, TARGET_CHUNK_DURATION_MS / ms)));
 }
 
-function installSnapshotReply(term: Term, success: boolean): InstallSnapshotReply {
+function createInstallSnapshotReply(term: Term, success: boolean): InstallSnapshotReply {
   return { kind: "installSnapshotReply", term, success };
 }

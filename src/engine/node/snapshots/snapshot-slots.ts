@@ -14,33 +14,37 @@ import type { RaftStatus } from "../../raft/status.ts";
  * Voters take their snapshots slightly early, so that they do not all take one at once. They are early by at most this
  * fraction of the snapshot threshold.
  */
-const MAX_STAGGER_FRACTION = 1 / 8;
+const MAX_STAGGER_SHARE_OF_THRESHOLD = 1 / 8;
 
 export interface LogGrowth {
   readonly appliedIndex: LogIndex;
   /** How many entries were applied since the last snapshot. */
   readonly newEntries: number;
   /** The log growth since the last snapshot, as a fraction of the snapshot threshold. */
-  readonly fractionOfThreshold: number;
+  readonly fractionOfSnapshotThreshold: number;
 }
 
 /** Returns whether this member should take its snapshot now, before the threshold. */
 export function isStaggeredSnapshotDue(
   { id, configuration }: Pick<RaftStatus, "id" | "configuration">,
-  { appliedIndex, newEntries, fractionOfThreshold }: LogGrowth,
+  { appliedIndex, newEntries, fractionOfSnapshotThreshold }: LogGrowth,
 ): boolean {
-  if (fractionOfThreshold < 1 - MAX_STAGGER_FRACTION) return false;
+  if (fractionOfSnapshotThreshold < 1 - MAX_STAGGER_SHARE_OF_THRESHOLD) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
   // Voters take turns to snapshot, in a cycle of `roundEntries` log indexes. Round that length down to a power of two,
   // so that all members agree on it although their entry counts differ slightly.
-  const roundEntries = 2 ** Math.floor(Math.log2((MAX_STAGGER_FRACTION * newEntries) / fractionOfThreshold));
+  const roundEntries =
+    2 ** Math.floor(Math.log2((MAX_STAGGER_SHARE_OF_THRESHOLD * newEntries) / fractionOfSnapshotThreshold));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);
 }
 
 /** Returns this member's position among the voters as a fraction from 0 to 1, to stagger work by time. */
-export function staggerFraction({ id, configuration }: Pick<RaftStatus, "id" | "configuration">): number {
+export function relativePositionAmongVoters({
+  id,
+  configuration,
+}: Pick<RaftStatus, "id" | "configuration">): number {
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   return voters.includes(id) ? voters.indexOf(id) / voters.length : 0;
 }

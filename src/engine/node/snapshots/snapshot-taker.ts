@@ -12,7 +12,7 @@ import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import type { FrozenState } from "../../kv/state/kv-state.ts";
-import { DamagedValue } from "../../kv/damaged-values.ts";
+import { DamagedValueError } from "../../kv/damaged-values.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/status.ts";
@@ -20,7 +20,7 @@ import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
 import { maxLogBytesOnLowDisk } from "../maintenance/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
-import { isStaggeredSnapshotDue, staggerFraction } from "./snapshot-slots.ts";
+import { isStaggeredSnapshotDue, relativePositionAmongVoters } from "./snapshot-slots.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
@@ -42,18 +42,18 @@ const IDLE_LOG_TO_SNAPSHOT_RATIO = 1 / 8;
 const IDLE_AFTER_MS = 10_000;
 
 /** The minimum interval between checkpoints that are taken only so that garbage-collected segments can be deleted. */
-const RECLAIM_CHECKPOINT_INTERVAL_MS = 1000;
+const MIN_GC_CHECKPOINT_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
  * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size. For this rule, a
  * store counts as at least one segment. `keepsWhenQuiet` disables the rule.
  *
- * A server is nearly idle if its log grew by less than QUIET_GROWTH_TO_SEGMENT_RATIO of a segment in QUIET_PERIOD_MS.
+ * A server is nearly idle if its log grew by less than SEGMENT_SHARE_THAT_ENDS_QUIET of a segment in LOG_DROP_DELAY_MS.
  */
-const MAX_QUIET_LOG_TO_STORE_RATIO = 1 / 8;
-const QUIET_GROWTH_TO_SEGMENT_RATIO = 1 / 256;
-const QUIET_PERIOD_MS = 5000;
+const MAX_LOG_TO_STORE_RATIO_IF_QUIET = 1 / 8;
+const SEGMENT_SHARE_THAT_ENDS_QUIET = 1 / 256;
+const LOG_DROP_DELAY_MS = 5000;
 
 const MAX_SNAPSHOT_WAITERS = 64;
 
@@ -83,7 +83,7 @@ export class SnapshotTaker {
   } | null = null;
   #snapshotWaiters: SnapshotWaiter[] = [];
   /** How many log entries to keep behind the snapshot that is being written. */
-  #logEntriesToKeep = 0;
+  #entryCountToKeep = 0;
   #retryAtMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
   #appliedBytes = 0;
@@ -92,16 +92,16 @@ export class SnapshotTaker {
   #lastApplyAtMs = 0;
   #lastSeenAppliedBytes = 0;
   /** The start of the current period with almost no writes, and the total of applied bytes at that time. */
-  #quietSinceMs = 0;
+  #fewWritesSinceMs = 0;
   #appliedBytesAtQuietStart = 0;
   /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
   #lastSnapshotAtMs = -Infinity;
-  #gcBytesAtSnapshot = 0;
+  #collectedBytesAtLastSnapshot = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
   #checkpointNeededSinceMs: number | null = null;
   /** The number of segments repaired since the start, and how many of these repairs the last snapshot covers. */
   #segmentRepairCount = 0;
-  #repairCountAtSnapshot = 0;
+  #segmentRepairsAtSnapshot = 0;
 
   constructor(node: NodeContext, feed: LogFeed) {
     this.#logFeed = feed;
@@ -125,7 +125,7 @@ export class SnapshotTaker {
   get needsCheckpointAfterGc(): boolean {
     return (
       this.#takesCheckpoints &&
-      this.#node.machine.store.segments.garbageCollectedBytes > this.#gcBytesAtSnapshot
+      this.#node.machine.store.segments.garbageCollectedBytes > this.#collectedBytesAtLastSnapshot
     );
   }
 
@@ -138,9 +138,9 @@ export class SnapshotTaker {
     }
     if (
       this.#appliedBytes - this.#appliedBytesAtQuietStart >
-      QUIET_GROWTH_TO_SEGMENT_RATIO * machine.store.segments.tuning.segmentBytes
+      SEGMENT_SHARE_THAT_ENDS_QUIET * machine.store.segments.tuning.segmentBytes
     ) {
-      [this.#quietSinceMs, this.#appliedBytesAtQuietStart] = [nowMs, this.#appliedBytes];
+      [this.#fewWritesSinceMs, this.#appliedBytesAtQuietStart] = [nowMs, this.#appliedBytes];
     }
     this.#checkpointNeededSinceMs = this.needsCheckpointAfterGc
       ? (this.#checkpointNeededSinceMs ?? nowMs)
@@ -152,13 +152,13 @@ export class SnapshotTaker {
     if (machine.store.keyDeleter.hasDeferredTombstones) return;
     const share =
       nowMs - this.#lastApplyAtMs < IDLE_AFTER_MS ? LOG_TO_SNAPSHOT_RATIO : IDLE_LOG_TO_SNAPSHOT_RATIO;
-    const dropsLog = this.#shouldDropIdleLog(status, nowMs) || this.#shouldDropLogForSpace(status, nowMs);
+    const dropsLog = this.#shouldDropLogIfQuiet(status, nowMs) || this.#shouldDropLogForSpace(status, nowMs);
     const isWanted = dropsLog || this.#snapshotWaiters.length > 0;
     if (
       !isWanted &&
-      !this.#isDueForLogGrowth(status, share) &&
+      !this.#hasLogGrownEnough(status, share) &&
       !this.#isDueForSpaceReclaim(status, nowMs) &&
-      !this.#isDueForFileRepair(nowMs)
+      !this.#wouldSnapshotRepairFile(nowMs)
     )
       return;
     const configuration = this.#appliedConfiguration();
@@ -167,7 +167,7 @@ export class SnapshotTaker {
       this.#rejectWaiters(new RaftKvError("unavailable", why));
       return;
     }
-    this.#logEntriesToKeep = dropsLog ? 0 : this.#node.snapshots.keepEntries;
+    this.#entryCountToKeep = dropsLog ? 0 : this.#node.snapshots.keepEntries;
     this.#snapshotInProgress = this.#takeSnapshot(configuration).finally(
       () => (this.#snapshotInProgress = null),
     );
@@ -222,7 +222,7 @@ export class SnapshotTaker {
   abandonSnapshot(): void {
     this.#releaseFrozenState();
     this.#appliedBytesAtSnapshot = this.#appliedBytes;
-    this.#gcBytesAtSnapshot = 0;
+    this.#collectedBytesAtLastSnapshot = 0;
   }
 
   /**
@@ -231,7 +231,7 @@ export class SnapshotTaker {
    */
   beforeStoreReplaced(): void {
     this.#releaseFrozenState();
-    this.#gcBytesAtSnapshot = -1;
+    this.#collectedBytesAtLastSnapshot = -1;
   }
 
   /** Resolves when this object no longer uses the storage. */
@@ -246,7 +246,7 @@ export class SnapshotTaker {
    * Returns whether the log has grown enough for a snapshot. `share` is the required growth, as a fraction of the
    * snapshot's size.
    */
-  #isDueForLogGrowth(status: RaftStatus, share: number): boolean {
+  #hasLogGrownEnough(status: RaftStatus, share: number): boolean {
     const { snapshots, machine, storage } = this.#node;
     const { appliedIndex } = machine;
     const newEntries = appliedIndex - status.snapshotIndex;
@@ -260,7 +260,7 @@ export class SnapshotTaker {
     return (
       newEntries > 0 &&
       (progress >= 1 ||
-        isStaggeredSnapshotDue(status, { appliedIndex, newEntries, fractionOfThreshold: progress }))
+        isStaggeredSnapshotDue(status, { appliedIndex, newEntries, fractionOfSnapshotThreshold: progress }))
     );
   }
 
@@ -274,12 +274,13 @@ export class SnapshotTaker {
    */
   #isDueForSpaceReclaim(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
-    const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : RECLAIM_CHECKPOINT_INTERVAL_MS;
+    const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : MIN_GC_CHECKPOINT_INTERVAL_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
     // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
-    const isBusy = nowMs < this.#lastApplyAtMs + RECLAIM_CHECKPOINT_INTERVAL_MS;
+    const isBusy = nowMs < this.#lastApplyAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS;
     const turnMs =
-      (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_CHECKPOINT_INTERVAL_MS;
+      (this.#checkpointNeededSinceMs ?? -Infinity) +
+      relativePositionAmongVoters(status) * MIN_GC_CHECKPOINT_INTERVAL_MS;
     // Do not stagger the checkpoint after a repair, because a repaired value is durable only once the checkpoint is
     // taken.
     const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
@@ -294,7 +295,7 @@ export class SnapshotTaker {
   #shouldDropLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isLowOnSpace || !this.#takesCheckpoints) return false;
-    const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : QUIET_PERIOD_MS;
+    const pauseMs = machine.appliedIndex > snapshotIndex ? LOW_DISK_RECLAIM_INTERVAL_MS : LOG_DROP_DELAY_MS;
     return (
       nowMs >= this.#lastSnapshotAtMs + pauseMs &&
       storage.logBytes > maxLogBytesOnLowDisk(diskSpace.availableBytes)
@@ -302,11 +303,11 @@ export class SnapshotTaker {
   }
 
   /** Returns whether a snapshot would replace a damaged file. */
-  #isDueForFileRepair(nowMs: number): boolean {
+  #wouldSnapshotRepairFile(nowMs: number): boolean {
     const { storage, machine } = this.#node;
     if (
       storage.fileScrubber?.hasDamage !== true ||
-      nowMs < this.#lastSnapshotAtMs + RECLAIM_CHECKPOINT_INTERVAL_MS
+      nowMs < this.#lastSnapshotAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS
     )
       return false;
     // Release 0.1 does not support a second snapshot at the same index.
@@ -321,7 +322,7 @@ export class SnapshotTaker {
    */
   get #isCheckpointDamaged(): boolean {
     if (!this.#takesCheckpoints) return false;
-    const namesDamagedSegment = this.#segmentRepairCount > this.#repairCountAtSnapshot;
+    const namesDamagedSegment = this.#segmentRepairCount > this.#segmentRepairsAtSnapshot;
     return namesDamagedSegment || this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
   }
 
@@ -333,18 +334,18 @@ export class SnapshotTaker {
    * Returns whether an idle server should drop its whole log. It waits until every entry is applied and replicated,
    * because the last log file cannot be deleted while any of its entries is needed.
    */
-  #shouldDropIdleLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
+  #shouldDropLogIfQuiet({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;
     if (
       !this.#takesCheckpoints ||
-      nowMs < Math.max(this.#quietSinceMs, this.#lastSnapshotAtMs) + QUIET_PERIOD_MS
+      nowMs < Math.max(this.#fewWritesSinceMs, this.#lastSnapshotAtMs) + LOG_DROP_DELAY_MS
     )
       return false;
     const { totalBytes, tuning } = machine.store.segments;
     return (
-      storage.logBytes > MAX_QUIET_LOG_TO_STORE_RATIO * Math.max(totalBytes, tuning.segmentBytes) &&
-      Math.min(machine.appliedIndex, raft.minFollowerMatchIndex) >= lastLogIndex
+      storage.logBytes > MAX_LOG_TO_STORE_RATIO_IF_QUIET * Math.max(totalBytes, tuning.segmentBytes) &&
+      Math.min(machine.appliedIndex, raft.minReachableMatchIndex) >= lastLogIndex
     );
   }
 
@@ -365,14 +366,14 @@ export class SnapshotTaker {
     const { garbageCollectedBytes } = segments;
     this.#lastSnapshotAtMs = clock.nowMs();
     this.#logFeed.saveStateSummary();
-    const frozen = machine.freeze();
+    const frozen = machine.openFrozenView();
     this.#frozenState = frozen;
     try {
       const info = await this.#write({ index, term }, configuration, frozen);
       if (info === null) return;
       this.#appliedBytesAtSnapshot = Math.max(this.#appliedBytesAtSnapshot, appliedBytes);
-      if (machine.store.segments === segments) this.#gcBytesAtSnapshot = garbageCollectedBytes;
-      this.#repairCountAtSnapshot = repairs;
+      if (machine.store.segments === segments) this.#collectedBytesAtLastSnapshot = garbageCollectedBytes;
+      this.#segmentRepairsAtSnapshot = repairs;
       this.#resolveWaiters(info);
       this.#node.meter?.recordSnapshotSave(clock.nowMs() - this.#lastSnapshotAtMs);
       onEvent({ kind: "snapshotTaken", ...info.position, bytes: info.totalBytes });
@@ -459,10 +460,10 @@ export class SnapshotTaker {
   #lastDiscardableIndex(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
     const totalBytes = this.#takesCheckpoints ? 0 : (storage.snapshotInfo?.totalBytes ?? 0);
-    const before = (bytes: number): LogIndex => storage.firstIndexWithinBytes(snapshotIndex, bytes) - 1;
+    const before = (bytes: number): LogIndex => storage.oldestIndexWithinBytesOf(snapshotIndex, bytes) - 1;
     return Math.min(
-      Math.max(snapshotIndex - this.#logEntriesToKeep, before(snapshots.bytes / 2)),
-      Math.max(raft.minFollowerMatchIndex, before(Math.max(snapshots.bytes, totalBytes))),
+      Math.max(snapshotIndex - this.#entryCountToKeep, before(snapshots.bytes / 2)),
+      Math.max(raft.minReachableMatchIndex, before(Math.max(snapshots.bytes, totalBytes))),
     );
   }
 
@@ -490,7 +491,7 @@ export class SnapshotTaker {
  * old format 4 can fail on a damaged value, because checkpoints do not read values.
  */
 function isRetryableError(error: unknown): error is RaftKvError {
-  return isDiskFull(error) || error instanceof DamagedValue;
+  return isDiskFull(error) || error instanceof DamagedValueError;
 }
 
 function diskFullError(): RaftKvError {

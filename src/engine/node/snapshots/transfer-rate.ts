@@ -10,7 +10,7 @@ export class TransferRateLimiter {
   }
 
   /** Reserves bandwidth for `bytes`. Returns how many milliseconds the caller must wait before sending. */
-  reserve(bytes: number): number {
+  reserveAndGetDelayMs(bytes: number): number {
     const { clock, snapshots } = this.#node;
     const nowMs = clock.nowMs();
     const startMs = Math.max(nowMs, this.#nextSendAtMs);

@@ -14,16 +14,16 @@ import { truncateOpenFile, removeFile } from "../fs/removal.ts";
 import { COMMIT_HINT_FILE, readCommitHint, CLEAN_STOP_FILE } from "../log/commit-files.ts";
 import { EndMark, readEndMarkFields, type EndMarkFields } from "../log/end-mark.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
-import { localSource, readLatestState } from "../rebuild/file-source.ts";
+import { localFileChunkReader, readNewestStateFile } from "../rebuild/file-source.ts";
 import { setAside } from "../rebuild/set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { CORRUPT_MARKER_FILE, END_MARK_FILE, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
-import { encodeStateFile, type ServerState } from "../state-file.ts";
-import { recoveryCandidates, type RecoveryCandidate } from "./recovery-candidate.ts";
-import { provenanceOf, type Provenance } from "./origin.ts";
+import { encodeStateFile, type StateFileContent } from "../state-file.ts";
+import { recoverableFileSets, type RecoverableFileSet } from "./recovery-candidate.ts";
+import { provenanceOf, type DataFilesProvenance } from "./origin.ts";
 
-export interface CopiedFiles extends Provenance {
-  readonly state: ServerState;
+export interface CopiedFiles extends DataFilesProvenance {
+  readonly stateFileContent: StateFileContent;
   readonly endMark: EndMarkFields;
   /** Whether the member had stopped cleanly, so that its files are all from one moment. */
   readonly wasStoppedCleanly: boolean;
@@ -34,7 +34,7 @@ export interface CopiedFiles extends Provenance {
  * originals, are marked as corrupt, or lack this member's state or end mark. Reads only small files.
  */
 export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Promise<CopiedFiles | null> {
-  const state = await readLatestState(localSource(fs, files));
+  const state = await readNewestStateFile(localFileChunkReader(fs, files));
   if (state?.identity.serverId !== files.serverId || fs.exists(`${files.directory}/${CORRUPT_MARKER_FILE}`))
     return null;
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
@@ -46,20 +46,20 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null
-    : { ...provenance, state, endMark: mark, wasStoppedCleanly: mark.bootId === "" };
+    : { ...provenance, stateFileContent: state, endMark: mark, wasStoppedCleanly: mark.bootId === "" };
 }
 
 /**
  * Finds a consistent set of files in a copied data directory, without changing anything. A copy may lack data that the
  * member wrote while it was being copied. If it lacks more than that, it counts as damaged, and the result is null.
  */
-export async function findCandidateInCopy(
+export async function findRecoverableFileSetInCopy(
   fs: FileSystem,
   { directory }: ServerPaths,
   copy: CopiedFiles,
-): Promise<RecoveryCandidate | null> {
-  let best: RecoveryCandidate | null = null;
-  for await (const found of recoveryCandidates(fs, directory, copy.state)) {
+): Promise<RecoverableFileSet | null> {
+  let best: RecoverableFileSet | null = null;
+  for await (const found of recoverableFileSets(fs, directory, copy.stateFileContent)) {
     if (
       isLessUpToDate(found.lastPosition, copy.endMark) &&
       !canCopyingExplainShortLog(fs, directory, copy, found)
@@ -82,19 +82,19 @@ function canCopyingExplainShortLog(
   fs: FileSystem,
   directory: string,
   copy: CopiedFiles,
-  { state, hasTornWrite }: RecoveryCandidate,
+  { stateFileContent, hasTornWrite }: RecoverableFileSet,
 ): boolean {
   if (copy.wasStoppedCleanly) return false;
   if (copy.kind === "copy") return true;
   // Only file attributes have changed, so these may be the original files after a chown. Accept the short log only if
   // there is no sign of damage: no torn record, no reboot, no missing log file, and no log file modified after the end
   // mark.
-  const name = state.log.at(-1) ?? "";
+  const name = stateFileContent.log.at(-1) ?? "";
   const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedAtMs ?? 0;
   return (
     !hasTornWrite &&
     copy.endMark.bootId === fs.bootId() &&
-    copy.state.log.every((each) => fs.exists(`${directory}/${each}`) || each < name) &&
+    copy.stateFileContent.log.every((each) => fs.exists(`${directory}/${each}`) || each < name) &&
     modifiedMs(name) <= modifiedMs(END_MARK_FILE)
   );
 }
@@ -104,22 +104,23 @@ function canCopyingExplainShortLog(
  * identifies the directory as a copy, so a recovery that is interrupted by a crash runs again. The caller must hold the
  * data directory's lock.
  */
-export async function adoptCandidate(
+export async function adoptFileSet(
   fs: FileSystem,
   files: ServerPaths,
-  { state, lastPosition, logEndOffset, firstKnownMissingIndex }: RecoveryCandidate,
+  { stateFileContent, lastPosition, logEndOffset, firstKnownMissingIndex }: RecoverableFileSet,
   hardState: HardState,
 ): Promise<void> {
   const { directory } = files;
-  const { clusterId } = state.identity;
-  await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
-  for (const name of state.log.slice(-1)) {
+  const { clusterId } = stateFileContent.identity;
+  await replaceFile(fs, files.stateFile, encodeStateFile({ ...stateFileContent, hardState }));
+  for (const name of stateFileContent.log.slice(-1)) {
     const file = await fs.openAppend(`${directory}/${name}`);
     await truncateOpenFile(file, logEndOffset, "requested")
       .then(() => file.sync())
       .finally(() => file.close());
   }
-  if (firstKnownMissingIndex < Infinity) await setAside(fs, files, await unreferencedFiles(fs, files, state));
+  if (firstKnownMissingIndex < Infinity)
+    await setAside(fs, files, await unreferencedFiles(fs, files, stateFileContent));
   const hint = await readCommitHint(fs, directory, clusterId);
   const outdated = [
     STATE_COPY_FILE,

@@ -20,7 +20,7 @@ import { checksumText } from "../text-record.ts";
  */
 const MAX_SMALL_FILE_COPY_MS = 250;
 
-export interface Provenance {
+export interface DataFilesProvenance {
   readonly kind: "original" | "copy" | "touched";
   /**
    * Whether the directory itself is the member's original one. If files were copied back into the original directory,
@@ -45,7 +45,11 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
  * long after creating it. In a copy, the modification time is either just after the creation time, or before it if the
  * tool preserves timestamps.
  */
-export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
+export function provenanceOf(
+  fs: FileSystem,
+  directory: string,
+  recorded: string | undefined,
+): DataFilesProvenance {
   if (recorded === undefined) {
     const { createdAtMs = 0, modifiedAtMs = 0 } = fs.metadataOf(`${directory}/${END_MARK_FILE}`) ?? {};
     const isCopy = createdAtMs > 0 && modifiedAtMs < createdAtMs + MAX_SMALL_FILE_COPY_MS;

@@ -17,7 +17,7 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { isPossibleLogFileSize } from "../log/disk-log.ts";
 import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
 import { RECORD_TERMINATOR } from "../log/log-record.ts";
-import { versionRaisesAfterAppend, withVersionRaise } from "../raised-format.ts";
+import { clusterUpgradeIndexesAfterAppend, withClusterUpgradeAt } from "../raised-format.ts";
 import { readRequiredFile } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
 import {
@@ -29,13 +29,13 @@ import {
   segmentFileName,
 } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
-import type { ServerState } from "../state-file.ts";
+import type { StateFileContent } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { firstRecordOf } from "../text-record.ts";
 
-export interface RecoveryCandidate {
+export interface RecoverableFileSet {
   /** The state file's content, changed to name the files of this candidate. */
-  readonly state: ServerState;
+  readonly stateFileContent: StateFileContent;
   readonly snapshot: SnapshotContent | null;
   /** The log entries after the checkpoint. */
   readonly entries: readonly Entry[];
@@ -59,17 +59,17 @@ export interface RecoveryCandidate {
   readonly firstKnownMissingIndex: LogIndex;
 }
 
-interface CandidateSearchContext {
+interface FileSetSearchContext {
   readonly fs: FileSystem;
   readonly directory: string;
   readonly fileNames: readonly string[];
-  readonly state: ServerState;
+  readonly stateFileContent: StateFileContent;
   /** If true, a candidate's log ends at the first damage. If false, a candidate with a damaged log file is rejected. */
   readonly stopsAtDamage: boolean;
 }
 
 interface LogChain extends Pick<
-  RecoveryCandidate,
+  RecoverableFileSet,
   "entries" | "lastPosition" | "logEndOffset" | "hasTornWrite" | "isLastLogFileTruncated" | "hasHoleInLog"
 > {
   readonly logFileNames: readonly string[];
@@ -79,17 +79,17 @@ interface LogChain extends Pick<
  * Yields a candidate for each complete checkpoint: first the one that `state` names, then from newest to oldest. Throws
  * if a file is unreadable or belongs to another member.
  */
-export async function* recoveryCandidates(
+export async function* recoverableFileSets(
   fs: FileSystem,
   path: string,
-  state: ServerState,
-  { stopsAtDamage }: Pick<CandidateSearchContext, "stopsAtDamage"> = { stopsAtDamage: false },
-): AsyncGenerator<RecoveryCandidate> {
+  state: StateFileContent,
+  { stopsAtDamage }: Pick<FileSetSearchContext, "stopsAtDamage"> = { stopsAtDamage: false },
+): AsyncGenerator<RecoverableFileSet> {
   const names = (await fs.listDirectory(path)) ?? [];
   for (const name of new Set([state.snapshot, ...snapshotNamesNewestFirst(names), null])) {
     if (name !== null && !names.includes(name)) continue;
-    const found = await buildCandidate(
-      { fs, directory: path, fileNames: names, state, stopsAtDamage },
+    const found = await readFileSetForCheckpoint(
+      { fs, directory: path, fileNames: names, stateFileContent: state, stopsAtDamage },
       name,
     ).catch((error: unknown) => {
       if (isCorruptionError(error)) return null;
@@ -103,43 +103,43 @@ export async function* recoveryCandidates(
  * Resolves to the first candidate that is not known to lack log entries, or to null. Rejects if a file is unreadable or
  * belongs to another member.
  */
-export async function findCompleteCandidate(
+export async function findCompleteFileSet(
   fs: FileSystem,
   path: string,
-  state: ServerState,
-): Promise<RecoveryCandidate | null> {
-  for await (const found of recoveryCandidates(fs, path, state))
+  state: StateFileContent,
+): Promise<RecoverableFileSet | null> {
+  for await (const found of recoverableFileSets(fs, path, state))
     if (!found.hasHoleInLog && found.firstKnownMissingIndex === Infinity) return found;
   return null;
 }
 
-async function buildCandidate(
-  directory: CandidateSearchContext,
+async function readFileSetForCheckpoint(
+  directory: FileSetSearchContext,
   name: string | null,
-): Promise<RecoveryCandidate | null> {
-  const { fs, directory: path, fileNames, state } = directory;
-  const { identity } = state;
+): Promise<RecoverableFileSet | null> {
+  const { fs, directory: path, fileNames, stateFileContent } = directory;
+  const { identity } = stateFileContent;
   const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const { logFileNames: log, entries, ...chain } = await readLogChainAfter(directory, base);
   // Reject a candidate that has no log files but should have some. A member keeps the log file that contains the
   // checkpoint's last entry, unless that entry is the last in the file.
-  const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
-  if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
+  const lacksLog = stateFileContent.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
+  if (log.length === 0 && (name === stateFileContent.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
     ? await findSegmentNumbers(directory, snapshot.segmentList.segments)
     : undefined;
   if (segments === null) return null;
   const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
-  const raisedAt = versionRaisesAfterAppend(withVersionRaise(version, base.index), entries);
+  const raisedAt = clusterUpgradeIndexesAfterAppend(withClusterUpgradeAt(version, base.index), entries);
   const forced = await findForcedClusterCheckpoint(directory, chain.lastPosition);
   const proven = fileNames.filter((each) => each !== forced).map(lastIndexImpliedBy);
   return {
     ...chain,
     snapshot,
     entries,
-    state: { ...state, snapshot: name, log, segments, raisedAt },
+    stateFileContent: { ...stateFileContent, snapshot: name, log, segments, raisedAt },
     configuration: latestConfiguration({ identity, snapshot, log: { base, entries } }),
     firstKnownMissingIndex: Math.min(...proven.filter((index) => index > chain.lastPosition.index)),
   };
@@ -150,13 +150,13 @@ async function buildCandidate(
  * that checkpoint's file name, or to null if there is none.
  */
 async function findForcedClusterCheckpoint(
-  { fs, directory, fileNames, state }: CandidateSearchContext,
+  { fs, directory, fileNames, stateFileContent }: FileSetSearchContext,
   last: LogPosition,
 ): Promise<string | null> {
   const name = fileNames.find((each) => snapshotIndexOf(each) === last.index + 1);
-  if (name === undefined || name === state.snapshot) return null;
+  if (name === undefined || name === stateFileContent.snapshot) return null;
   const { clusterId } = JSON.parse(firstRecordOf(await readRequiredFile(fs, `${directory}/${name}`)) ?? "{}");
-  return clusterId === state.identity.clusterId ? null : name;
+  return clusterId === stateFileContent.identity.clusterId ? null : name;
 }
 
 /**
@@ -171,8 +171,8 @@ function lastIndexImpliedBy(name: string): LogIndex {
  * Reads the log files that follow the entry `base` without a gap. Rejects if a record is damaged. A record that was
  * copied while the member was still writing it does not count as damaged.
  */
-async function readLogChainAfter(directory: CandidateSearchContext, base: LogPosition): Promise<LogChain> {
-  const { fs, directory: path, fileNames, state, stopsAtDamage } = directory;
+async function readLogChainAfter(directory: FileSetSearchContext, base: LogPosition): Promise<LogChain> {
+  const { fs, directory: path, fileNames, stateFileContent, stopsAtDamage } = directory;
   let chain: LogChain = {
     logFileNames: [],
     entries: [],
@@ -189,7 +189,7 @@ async function readLogChainAfter(directory: CandidateSearchContext, base: LogPos
     if (bytes.length === 0 && lastIndexImpliedBy(name) === chain.lastPosition.index) break;
     let part: ReturnType<typeof readIntactPart>;
     try {
-      part = readIntactPart(`${path}/${name}`, bytes, state.identity);
+      part = readIntactPart(`${path}/${name}`, bytes, stateFileContent.identity);
     } catch (error) {
       if (stopsAtDamage && isCorruptionError(error))
         return { ...chain, logFileNames: [...chain.logFileNames, name] };
@@ -236,7 +236,7 @@ function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
  * are compared, because a keys file contains the checksums of its values.
  */
 async function findSegmentNumbers(
-  { fs, directory, fileNames, state }: CandidateSearchContext,
+  { fs, directory, fileNames, stateFileContent }: FileSetSearchContext,
   segments: readonly SegmentInfo[],
 ): Promise<readonly number[] | null> {
   const sizes = new Map<string, number>();
@@ -245,7 +245,7 @@ async function findSegmentNumbers(
     sizes.set(name, file?.size ?? -1);
     await file?.close();
   }
-  const unused = new Set([...(state.segments ?? []), ...sizes.keys().map(fileNumberOf)]);
+  const unused = new Set([...(stateFileContent.segments ?? []), ...sizes.keys().map(fileNumberOf)]);
   const find = async ({ keys, values }: SegmentInfo): Promise<number | null> => {
     const excessOf = (number: number): number =>
       (sizes.get(segmentFileName(number, "keys")) ?? -1) - keys.size;

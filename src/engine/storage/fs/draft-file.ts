@@ -1,4 +1,4 @@
-import type { AppendFile, FileSystem } from "./file-system.ts";
+import type { AppendableFile, FileSystem } from "./file-system.ts";
 import { removeFile } from "./removal.ts";
 
 /**
@@ -14,11 +14,11 @@ const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 export class DraftFile {
   readonly path: string;
   readonly #fs: FileSystem;
-  readonly #file: AppendFile;
+  readonly #file: AppendableFile;
   #syncedBytes = 0;
   #isOpen = true;
 
-  private constructor(fs: FileSystem, path: string, file: AppendFile) {
+  private constructor(fs: FileSystem, path: string, file: AppendableFile) {
     this.path = path;
     this.#fs = fs;
     this.#file = file;

@@ -16,7 +16,7 @@ export function temporaryPath(path: string): string {
  * A callback of `replaceFile` that syncs the other files to which the new content refers. It runs in parallel with the
  * sync of the new content, which saves one wait for the disk.
  */
-export type SyncReferencedFiles = () => Promise<unknown>;
+export type SyncReferencedFilesCallback = () => Promise<unknown>;
 
 /**
  * Replaces a file as a whole, or creates it. At every instant, and after a power loss, `path` has the old content or the
@@ -26,7 +26,7 @@ export async function replaceFile(
   fs: FileSystem,
   path: string,
   data: Uint8Array,
-  syncReferenced?: SyncReferencedFiles,
+  syncReferenced?: SyncReferencedFilesCallback,
 ): Promise<void> {
   const temporary = temporaryPath(path);
   // Delete an old temporary file instead of overwriting it. After a power loss during a rename, both names may refer to

@@ -1,7 +1,7 @@
 /**
  * What storage needs from an operating system. os-file-system.ts implements it, and the simulator has one in memory.
  *
- * Durability: the content of a file survives a power loss after `AppendFile.sync` or `syncFile`. Its name (created, renamed
+ * Durability: the content of a file survives a power loss after `AppendableFile.sync` or `syncFile`. Its name (created, renamed
  * or removed) survives after `syncDirectory` of its directory.
  *
  * Errors: every method rejects with a RaftKvError whose message contains the path.
@@ -39,7 +39,7 @@ export interface FileSystem {
   /** Returns whether there is a file at `path`. Synchronous, as it takes only 2 µs. */
   exists(path: string): boolean;
   /** Returns a unique id of the file or directory at `path`, such as its device and inode, or null if it does not exist. */
-  identityOf(path: string): string | null;
+  uniqueFileIdOf(path: string): string | null;
   /** Returns the id and timestamps of a file or directory, or null if it does not exist. */
   metadataOf(path: string): FileMetadata | null;
   /** Resolves to the content of the file; null if it does not exist. */
@@ -65,12 +65,12 @@ export interface FileSystem {
    * With `staysOnDisk`, the caller promises not to move or remove the file. Its descriptor can then be closed and
    * reopened on demand, so the descriptor limit does not restrict the number of such files.
    */
-  openRead(path: string, staysOnDisk?: boolean): Promise<ReadFile | null>;
+  openRead(path: string, staysOnDisk?: boolean): Promise<ReadableFile | null>;
   /**
    * Opens a file for appending, and creates it if necessary. Its last `paddingBytes` bytes are preallocated NULs, which
    * appends overwrite.
    */
-  openAppend(path: string, paddingBytes?: number): Promise<AppendFile>;
+  openAppend(path: string, paddingBytes?: number): Promise<AppendableFile>;
   /**
    * Creates and locks a file at `path`. Resolves to null if any process, including this one, already holds the lock.
    * The lock is released when the process exits. Other code must not open the lock file.
@@ -78,7 +78,7 @@ export interface FileSystem {
   lock(path: string): Promise<FileLock | null>;
 }
 
-export interface ReadFile {
+export interface ReadableFile {
   /** The size when the file was opened, in bytes. */
   readonly size: number;
   /** Returns the bytes from `offset` on; fewer than `maxBytes` only at the end of the file. */
@@ -97,7 +97,7 @@ export function toBufferList(data: AppendData): readonly Uint8Array[] {
 }
 
 /** A file that is open for appending. Calls must not overlap, except that `append` and `overwrite` may run during a `sync`. */
-export interface AppendFile {
+export interface AppendableFile {
   /** The size of the appended data in bytes, without the preallocated padding. */
   readonly size: number;
   /**

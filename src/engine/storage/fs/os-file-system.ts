@@ -23,10 +23,10 @@ import {
   toBufferList,
   VanishedFileError,
   type AppendData,
-  type AppendFile,
+  type AppendableFile,
   type FileSystem,
   type FileLock,
-  type ReadFile,
+  type ReadableFile,
   type FileMetadata,
 } from "./file-system.ts";
 import { DescriptorPool, ReopenableFile } from "./reopened-file.ts";
@@ -46,7 +46,7 @@ const RESOURCE_ERRNOS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFIL
  * The minimum time between checks that an open file is still at its path. A check in every sync would cost 3 % of a
  * busy follower's CPU time.
  */
-const PATH_CHECK_INTERVAL_MS = 5;
+const STILL_AT_PATH_CHECK_INTERVAL_MS = 5;
 
 /** Appends up to this size are written synchronously, because the thread pool costs more than the copy. */
 const MAX_BLOCKING_WRITE_BYTES = 64 * 1024;
@@ -91,8 +91,8 @@ export class OsFileSystem implements FileSystem {
     return existsSync(path);
   }
 
-  identityOf(path: string): string | null {
-    return identityAt(path);
+  uniqueFileIdOf(path: string): string | null {
+    return deviceAndInodeOf(path);
   }
 
   metadataOf(path: string): FileMetadata | null {
@@ -152,23 +152,23 @@ export class OsFileSystem implements FileSystem {
     await syncPath(path, `cannot sync directory ${path}`);
   }
 
-  async openRead(path: string, staysOnDisk = false): Promise<ReadFile | null> {
+  async openRead(path: string, staysOnDisk = false): Promise<ReadableFile | null> {
     return nullOnErrno(["ENOENT"], `cannot open ${path}`, async () => {
       const { handle, size } = await openFile(path, "r");
-      if (!staysOnDisk) return new OsReadFile(path, handle, size);
+      if (!staysOnDisk) return new OsReadableFile(path, handle, size);
       await handle.close();
       descriptorPool ??= new DescriptorPool(fileDescriptorBudget().maxOpenValueFiles, {
         open: (name) => openSync(name, READ_FLAGS),
         close: closeSync,
       });
-      return new ReopenableReadFile(new ReopenableFile(path, descriptorPool), size);
+      return new ReopenableReadableFile(new ReopenableFile(path, descriptorPool), size);
     });
   }
 
-  async openAppend(path: string, paddingBytes = 0): Promise<AppendFile> {
+  async openAppend(path: string, paddingBytes = 0): Promise<AppendableFile> {
     return withErrorContext(`cannot open ${path}`, async () => {
       const { handle, size, inode } = await openFile(path, "a");
-      return new OsAppendFile(path, handle, size - paddingBytes, inode, this.#meterForPath(path));
+      return new OsAppendableFile(path, handle, size - paddingBytes, inode, this.#meterForPath(path));
     });
   }
 
@@ -178,10 +178,10 @@ export class OsFileSystem implements FileSystem {
    */
   async lock(path: string): Promise<FileLock | null> {
     for (let attempts = 0; attempts < MAX_LOCK_ATTEMPTS; attempts++) {
-      const before = identityAt(path);
+      const before = deviceAndInodeOf(path);
       const database = tryLockWithSqlite(path);
       if (database === null) return null;
-      if (before !== null && before === identityAt(path)) {
+      if (before !== null && before === deviceAndInodeOf(path)) {
         return { release: async () => database.close() };
       }
       database.close();
@@ -190,13 +190,13 @@ export class OsFileSystem implements FileSystem {
   }
 }
 
-class OsAppendFile implements AppendFile {
+class OsAppendableFile implements AppendableFile {
   readonly #path: string;
   readonly #handle: FileHandle;
   readonly #inode: string;
   #size: number;
   /** When a sync last checked that the path still leads to this file. */
-  #pathCheckedAtMs = -Infinity;
+  #lastStillAtPathCheckMs = -Infinity;
   #pendingSync: Promise<unknown> | null = null;
   readonly #meter: FileMeter | null;
 
@@ -263,11 +263,11 @@ class OsAppendFile implements AppendFile {
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
     this.#meter?.recordSync(endMs - startMs);
-    if (endMs - this.#pathCheckedAtMs < PATH_CHECK_INTERVAL_MS) return;
-    if (identityAt(this.#path) !== this.#inode) {
+    if (endMs - this.#lastStillAtPathCheckMs < STILL_AT_PATH_CHECK_INTERVAL_MS) return;
+    if (deviceAndInodeOf(this.#path) !== this.#inode) {
       throw new VanishedFileError(this.#path);
     }
-    this.#pathCheckedAtMs = endMs;
+    this.#lastStillAtPathCheckMs = endMs;
   }
 
   readIfDeleted(): Promise<Uint8Array | null> {
@@ -296,7 +296,7 @@ function datasync(fd: number): Promise<unknown> {
   });
 }
 
-class OsReadFile implements ReadFile {
+class OsReadableFile implements ReadableFile {
   readonly size: number;
   readonly #path: string;
   readonly #handle: FileHandle;
@@ -330,7 +330,7 @@ class OsReadFile implements ReadFile {
   }
 }
 
-class ReopenableReadFile implements ReadFile {
+class ReopenableReadableFile implements ReadableFile {
   readonly size: number;
   readonly #file: ReopenableFile;
 
@@ -342,7 +342,7 @@ class ReopenableReadFile implements ReadFile {
   /** Uses a descriptor of its own, because the pool may close the cached one during an asynchronous read. */
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     const { path } = this.#file;
-    const file = new OsReadFile(
+    const file = new OsReadableFile(
       path,
       await withErrorContext(`cannot open ${path}`, () => open(path, READ_FLAGS)),
       this.size,
@@ -430,8 +430,8 @@ function flushDriveCache(handle: FileHandle, path: string): void {
   );
 }
 
-/** Implements FileSystem.identityOf. */
-function identityAt(path: string): string | null {
+/** Implements FileSystem.uniqueFileIdOf. */
+function deviceAndInodeOf(path: string): string | null {
   const stats = statsAt(path);
   return stats === undefined ? null : `${stats.dev}:${stats.ino}`;
 }

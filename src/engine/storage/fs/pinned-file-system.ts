@@ -29,7 +29,7 @@ export function directoryBoundFileSystem(
   let replaced: string | null = null;
   const requireInPlace = (): void => {
     for (const path of directories) {
-      const identity = fs.identityOf(path);
+      const identity = fs.uniqueFileIdOf(path);
       if ((pinned.get(path) ?? identity) !== identity) replaced ??= path;
       else if (identity !== null) pinned.set(path, identity);
     }
@@ -47,7 +47,7 @@ export function directoryBoundFileSystem(
     throwIfDirectoryReplaced: requireInPlace,
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
-    identityOf: (path) => fs.identityOf(path),
+    uniqueFileIdOf: (path) => fs.uniqueFileIdOf(path),
     metadataOf: (path) => fs.metadataOf(path),
     readFile: (path) => checked(() => fs.readFile(path)),
     writeFile: (path, data) => checked(() => fs.writeFile(path, data)),

@@ -6,7 +6,7 @@
  */
 import { basename } from "node:path";
 import { assert } from "../../../base/assert.ts";
-import type { AppendFile, FileSystem } from "./file-system.ts";
+import type { AppendableFile, FileSystem } from "./file-system.ts";
 
 export type SafeRemovalReason =
   /**
@@ -30,7 +30,7 @@ const DATA_FILE_PATTERN =
 
 /** Deletes a file, if it exists. The deletion is not durable until the directory is synced. */
 export function removeFile(fs: FileSystem, path: string, evidence: SafeRemovalReason): Promise<void> {
-  assertReasonApplies(path, evidence);
+  assertRemovalReasonApplies(path, evidence);
   return fs.removeFile(path);
 }
 
@@ -41,7 +41,7 @@ export function renameOver(
   path: string,
   evidence: SafeRemovalReason,
 ): Promise<void> {
-  assertReasonApplies(path, evidence);
+  assertRemovalReasonApplies(path, evidence);
   return fs.rename(from, path);
 }
 
@@ -52,11 +52,15 @@ export function moveFile(fs: FileSystem, from: string, to: string): Promise<void
 }
 
 /** Truncates a file to `size` bytes, without syncing it. */
-export function truncateOpenFile(file: AppendFile, size: number, evidence: SafeRemovalReason): Promise<void> {
+export function truncateOpenFile(
+  file: AppendableFile,
+  size: number,
+  evidence: SafeRemovalReason,
+): Promise<void> {
   assert(size <= file.size, `a cut of bytes that are ${evidence} would extend the file`);
   return file.truncate(size);
 }
 
-function assertReasonApplies(path: string, evidence: SafeRemovalReason): void {
+function assertRemovalReasonApplies(path: string, evidence: SafeRemovalReason): void {
   assert(evidence !== "noData" || !DATA_FILE_PATTERN.test(basename(path)), `${path} has data`);
 }

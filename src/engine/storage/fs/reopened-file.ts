@@ -10,13 +10,13 @@ export interface DescriptorSyscalls {
 
 /** Limits the number of open descriptors by closing the files that were opened first. */
 export class DescriptorPool {
-  readonly #maxOpen: number;
+  readonly #maxOpenFiles: number;
   readonly #syscalls: DescriptorSyscalls;
-  readonly #files = new Set<ReopenableFile>();
+  readonly #openFiles = new Set<ReopenableFile>();
 
   constructor(maxOpen: number, system: DescriptorSyscalls) {
     this.#syscalls = system;
-    this.#maxOpen = maxOpen;
+    this.#maxOpenFiles = maxOpen;
   }
 
   /**
@@ -24,14 +24,17 @@ export class DescriptorPool {
    * error.
    */
   open(file: ReopenableFile): number {
-    if (this.#files.size >= this.#maxOpen) this.#closeOldest();
+    if (this.#openFiles.size >= this.#maxOpenFiles) this.#closeOldest();
     for (;;) {
       try {
         const descriptor = this.#syscalls.open(file.path);
-        this.#files.add(file);
+        this.#openFiles.add(file);
         return descriptor;
       } catch (error) {
-        if (!OUT_OF_DESCRIPTORS_ERRORS.has((error as NodeJS.ErrnoException).code) || this.#files.size === 0)
+        if (
+          !OUT_OF_DESCRIPTORS_ERRORS.has((error as NodeJS.ErrnoException).code) ||
+          this.#openFiles.size === 0
+        )
           throw error;
         this.#closeOldest();
       }
@@ -39,13 +42,13 @@ export class DescriptorPool {
   }
 
   close(file: ReopenableFile, descriptor: number): void {
-    this.#files.delete(file);
+    this.#openFiles.delete(file);
     this.#syscalls.close(descriptor);
   }
 
   /** Evicts in FIFO order. LRU would add work to every read, and reopening a file is cheap. */
   #closeOldest(): void {
-    this.#files.values().next().value?.releaseDescriptor();
+    this.#openFiles.values().next().value?.releaseDescriptor();
   }
 }
 

@@ -3,7 +3,7 @@
  * write is retried. The file's content is never read. node/maintenance/disk-policy.ts decides its size.
  */
 import { isDiskFull, nullIfRaftKvError, type RaftKvError } from "../../../base/errors.ts";
-import type { AppendFile, FileSystem } from "./file-system.ts";
+import type { AppendableFile, FileSystem } from "./file-system.ts";
 import { retryingFileSystem } from "./retrying-file-system.ts";
 import { truncateOpenFile, removeFile } from "./removal.ts";
 
@@ -14,7 +14,7 @@ const MIB = 1024 * 1024;
  * The reserve shrinks in steps of `sizingUnitBytes` divided by this number. The steps are small because another program
  * may take any freed space that the member does not use.
  */
-const SHRINK_STEPS_PER_UNIT = 4;
+const SHRINK_STEPS_PER_RESERVE_UNIT = 4;
 const RANDOM_FILL_BYTES = 256 * 1024;
 /**
  * The most that one `resize` adds. This keeps a resize short, because a write that needs reserved space must wait until
@@ -45,7 +45,7 @@ export class DiskReserve {
   readonly #fs: FileSystem;
   readonly #path: string;
   #size = 0;
-  #releaseCount = 0;
+  #timesSpaceFreed = 0;
   #queueTail: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -69,32 +69,32 @@ export class DiskReserve {
    * Counts the times that the reserve has freed disk space. A failed write compares this count to see whether a retry
    * may succeed.
    */
-  get releaseCount(): number {
-    return this.#releaseCount;
+  get timesSpaceFreed(): number {
+    return this.#timesSpaceFreed;
   }
 
   /** Frees some space for a write that has failed with `error`. Resolves to whether the write should be repeated. */
-  async releaseSpace(error: RaftKvError): Promise<boolean> {
+  async tryFreeSpaceAfterError(error: RaftKvError): Promise<boolean> {
     if (!isDiskFull(error) || isOutOfDescriptors(error)) return false;
-    const before = this.#releaseCount;
+    const before = this.#timesSpaceFreed;
     if (!this.#fs.exists(this.#path)) {
       // A concurrent call may be deleting the reserve file. Wait for it, because that frees space too.
       await this.#queueTail;
-      return this.#releaseCount > before;
+      return this.#timesSpaceFreed > before;
     }
     this.onReserveUsed();
     await this.#queueFileChange(async (file) => {
       if (file.size === 0) return;
-      await this.#shrink(file, Math.max(0, file.size - this.sizingUnitBytes / SHRINK_STEPS_PER_UNIT));
-      this.#releaseCount += 1;
+      await this.#shrink(file, Math.max(0, file.size - this.sizingUnitBytes / SHRINK_STEPS_PER_RESERVE_UNIT));
+      this.#timesSpaceFreed += 1;
     });
-    return this.#releaseCount > before;
+    return this.#timesSpaceFreed > before;
   }
 
   /** Wraps `fs` so that a write on a full disk takes space from the reserve. The write fails only when the reserve is used up. */
   wrapFileSystem(fs: FileSystem): FileSystem {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
-      if (!(await this.releaseSpace(error))) throw error;
+      if (!(await this.tryFreeSpaceAfterError(error))) throw error;
     };
     return retryingFileSystem(fs, drawOrFail, this);
   }
@@ -115,7 +115,7 @@ export class DiskReserve {
     });
   }
 
-  async #shrink(file: AppendFile, size: number): Promise<void> {
+  async #shrink(file: AppendableFile, size: number): Promise<void> {
     try {
       await truncateOpenFile(file, size, "noData");
     } catch (error) {
@@ -125,7 +125,7 @@ export class DiskReserve {
     }
   }
 
-  #queueFileChange(work: (file: AppendFile) => Promise<void>): Promise<void> {
+  #queueFileChange(work: (file: AppendableFile) => Promise<void>): Promise<void> {
     const run = async (): Promise<void> => {
       const file = await this.#fs.openAppend(this.#path);
       await work(file).finally(() => {

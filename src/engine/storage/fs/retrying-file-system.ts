@@ -1,5 +1,5 @@
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
-import type { AppendFile, FileSystem } from "./file-system.ts";
+import type { AppendableFile, FileSystem } from "./file-system.ts";
 
 /** Handles a file operation's "diskFull" error. Resolves when the operation should be retried, or rejects to give up. */
 export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
@@ -7,7 +7,7 @@ export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
 /** The reserve file (reserve.ts), which frees disk space for calls that have failed on a full disk. */
 interface SpaceReserve {
   /** How many times the reserve has freed space. A failed call is retried at once if this count has grown while it ran. */
-  readonly releaseCount: number;
+  readonly timesSpaceFreed: number;
   /** The calls that have failed with "diskFull" and are still being retried. */
   readonly callsAwaitingSpace: Set<object>;
 }
@@ -28,7 +28,7 @@ export function retryingFileSystem(
   return {
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
-    identityOf: (path) => fs.identityOf(path),
+    uniqueFileIdOf: (path) => fs.uniqueFileIdOf(path),
     metadataOf: (path) => fs.metadataOf(path),
     readFile: (path) => repeat(() => fs.readFile(path)),
     writeFile: (path, data) => repeat(() => fs.writeFile(path, data)),
@@ -46,7 +46,7 @@ export function retryingFileSystem(
   };
 }
 
-function retryingFile(file: AppendFile, repeat: RunWithRetries): AppendFile {
+function retryingFile(file: AppendableFile, repeat: RunWithRetries): AppendableFile {
   // Truncation is retried too, because it needs free space on a copy-on-write file system.
   const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {
@@ -78,14 +78,14 @@ async function retryWhileDiskFull<T>(
 ): Promise<T> {
   try {
     for (;;) {
-      const before = source?.releaseCount;
+      const before = source?.timesSpaceFreed;
       try {
         return await call();
       } catch (error) {
         if (!isDiskFull(error)) throw error;
         source?.callsAwaitingSpace.add(call);
         if (undo !== undefined) await undo();
-        if (source?.releaseCount === before) await whenFull(error);
+        if (source?.timesSpaceFreed === before) await whenFull(error);
       }
     }
   } finally {

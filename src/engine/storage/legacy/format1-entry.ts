@@ -4,7 +4,7 @@
  * entry to the same bytes.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { encodeText } from "../../../base/text.ts";
+import { encodeWtf8 } from "../../../base/text.ts";
 import { encodeCommand } from "../../kv/commands/command-codec.ts";
 import { legacyTextFingerprint } from "../../kv/retries/retry-window.ts";
 import type { Entry } from "../../raft/entry.ts";
@@ -12,7 +12,10 @@ import type { Format1DuplicateFilter } from "./format1-retries.ts";
 import type { Format1Entry } from "./format1-log-file.ts";
 
 /** Converts one entry. `retries` must have seen all earlier entries. A write that had no effect becomes a no-op. */
-export function convertEntry(entry: Format1Entry, retries: Pick<Format1DuplicateFilter, "admit">): Entry {
+export function convertEntry(
+  entry: Format1Entry,
+  retries: Pick<Format1DuplicateFilter, "recordUnlessDuplicate">,
+): Entry {
   const { index, term, clientId, requestId = 0 } = entry;
   const noop: Entry = { index, term, payload: { kind: "noop" } };
   if (entry.kind === "noop") return noop;
@@ -22,7 +25,7 @@ export function convertEntry(entry: Format1Entry, retries: Pick<Format1Duplicate
   const pairs = entry.kind === "put" ? [[entry.key, entry.value]] : splitIntoRows(2, entry.writes);
   const request = clientId === undefined ? null : { clientId, requestId };
   const fingerprint = request === null ? "" : legacyTextFingerprint(entry.kind === "put" ? pairs[0] : pairs);
-  if (!retries.admit(entry, fingerprint)) return noop;
+  if (!retries.recordUnlessDuplicate(entry, fingerprint)) return noop;
   const writes = pairs.map(([key = "", value = ""]) => ({
     key: textToByteString(key),
     value: textToByteString(value),
@@ -32,7 +35,7 @@ export function convertEntry(entry: Format1Entry, retries: Pick<Format1Duplicate
 }
 
 export function textToByteString(text: string): ByteString {
-  return Buffer.byteLength(text) === text.length ? text : encodeText(text).toString("latin1");
+  return Buffer.byteLength(text) === text.length ? text : encodeWtf8(text).toString("latin1");
 }
 
 export function splitIntoRows<T>(width: number, values: readonly T[]): readonly (readonly T[])[] {

@@ -14,7 +14,7 @@ import { corruptFileError, wrongFormatError } from "../refusal.ts";
 import { containsZeroedSector, type LogOwner } from "../log/log-file.ts";
 import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import { decodeTextRecord } from "../text-record.ts";
-import { parseFields } from "./format1-state.ts";
+import { parseJsonObjectOrEmpty } from "./format1-state.ts";
 
 export interface Format1RequestIds {
   readonly clientId?: number;
@@ -124,7 +124,7 @@ function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index
 /** Parses the line at `start`. Returns null if it is damaged or lacks its newline. */
 function recordAt(bytes: Buffer, start: number): object | null {
   const json = decodeTextRecord(bytes, start, bytes.indexOf(NEWLINE, start));
-  return json === null ? null : parseFields(json);
+  return json === null ? null : parseJsonObjectOrEmpty(json);
 }
 
 function nextLineOffset(bytes: Buffer, start: number): number {

@@ -20,22 +20,22 @@ import { isServerDataFile, logFileName, snapshotName, type ServerPaths } from ".
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile } from "../state-file.ts";
 import { FORMAT_1_RESERVE_FILE, isFormat1DataFile } from "./format1-names.ts";
-import { readFormat1Server, readFormat1State, type Format1Server } from "./format1-server.ts";
+import { loadFormat1Files, readFormat1State, type LoadedFormat1Files } from "./format1-server.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /**
  * Migrates the files if they have format 1, and resolves to a log message for each change. The caller holds the
- * server's lock. Rejects with the errors of `readServerContent`, or with RaftKvError "diskFull" or "io".
+ * server's lock. Rejects with the errors of `loadServerFiles`, or with RaftKvError "diskFull" or "io".
  */
 export async function migrateFormat1(
   fs: FileSystem,
   files: ServerPaths,
   serverId: MemberId,
 ): Promise<readonly string[]> {
-  const server = await readFormat1Server(fs, files, serverId);
+  const server = await loadFormat1Files(fs, files, serverId);
   if (server === null) return [];
   const { directory } = files;
-  const { identity, hardState } = server.state;
+  const { identity, hardState } = server.stateFileContent;
   try {
     await removePartialMigration(fs, files);
     await removeFile(fs, `${directory}/${FORMAT_1_RESERVE_FILE}`, "noData");
@@ -43,7 +43,7 @@ export async function migrateFormat1(
     const log = await writeLog(fs, directory, server);
     await fs.syncDirectory(directory);
     await replaceFile(fs, files.stateFile, encodeStateFile({ identity, hardState, snapshot, log }));
-    return server.repairMessages;
+    return server.descriptionsOfRepairs;
   } catch (error) {
     if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
     // If the state file was already replaced, the new files are in use and must not be deleted.
@@ -73,7 +73,7 @@ async function removePartialMigration(
 async function writeSnapshot(
   fs: FileSystem,
   directory: string,
-  { snapshot }: Format1Server,
+  { snapshot }: LoadedFormat1Files,
 ): Promise<string | null> {
   if (snapshot === null) return null;
   const { position } = snapshot.info;
@@ -93,14 +93,14 @@ async function writeSnapshot(
 async function writeLog(
   fs: FileSystem,
   directory: string,
-  { state, snapshot, entries }: Format1Server,
+  { stateFileContent: state, snapshot, entries }: LoadedFormat1Files,
 ): Promise<readonly string[]> {
   if (entries.length === 0) return [];
   const { index, term } = snapshot?.info.position ?? LOG_ORIGIN;
   const records = new LogRecordEncoder();
-  // The whole file is synced before it is used, so it cannot contain a torn write. `wasWrittenAfterSync` tells recovery that
+  // The whole file is synced before it is used, so it cannot contain a torn write. `wereEarlierRecordsSynced` tells recovery that
   // the preceding entries were durable, so that damage to them is reported as corruption.
-  for (const entry of entries) records.add({ entry, wasWrittenAfterSync: true });
+  for (const entry of entries) records.add({ entry, wereEarlierRecordsSynced: true });
   const name = logFileName(index + 1);
   const path = `${directory}/${name}`;
   await fs.writeFile(

@@ -31,18 +31,18 @@ export class Format1DuplicateFilter {
   readonly appliedCalls: FifoMap<string>;
   /** The session of each frontend, by router id. */
   readonly sessions: FifoMap<Session>;
-  #hasExpiredSessions: boolean;
+  #hasAnySessionExpired: boolean;
 
   constructor(retryCapacity = 65_536, sessionCapacity = 1024, expiredSessions = 0) {
     this.requestFingerprints = new FifoMap(retryCapacity);
     this.appliedCalls = new FifoMap(retryCapacity);
     this.sessions = new FifoMap(sessionCapacity);
-    this.#hasExpiredSessions = expiredSessions > 0;
+    this.#hasAnySessionExpired = expiredSessions > 0;
   }
 
   /** Records the log's next write. Returns false if the write must be skipped as a possible duplicate. */
-  admit(ids: Format1RequestIds, fingerprint: string): boolean {
-    if (ids.routerId !== undefined && !this.#admitCall(ids)) return false;
+  recordUnlessDuplicate(ids: Format1RequestIds, fingerprint: string): boolean {
+    if (ids.routerId !== undefined && !this.#recordCallUnlessDuplicate(ids)) return false;
     if (ids.clientId === undefined) return true;
     const name = `${ids.clientId}/${ids.requestId}`;
     if (this.requestFingerprints.get(name) === fingerprint) return false;
@@ -50,9 +50,9 @@ export class Format1DuplicateFilter {
     return true;
   }
 
-  #admitCall(ids: Format1RequestIds): boolean {
+  #recordCallUnlessDuplicate(ids: Format1RequestIds): boolean {
     const name = `${ids.routerId}/${ids.routerCall}`;
-    if (this.appliedCalls.has(name) || !this.#admitToSession(ids)) return false;
+    if (this.appliedCalls.has(name) || !this.#updateSessionUnlessDuplicate(ids)) return false;
     const dropped = this.appliedCalls.set(name, name);
     if (dropped === null) return true;
     const [routerId = "", call] = dropped.split("/");
@@ -66,7 +66,7 @@ export class Format1DuplicateFilter {
     return true;
   }
 
-  #admitToSession({
+  #updateSessionUnlessDuplicate({
     routerId,
     routerCall = 0,
     routerPending = 0,
@@ -75,15 +75,15 @@ export class Format1DuplicateFilter {
     if (routerPending === 0) return true;
     const session = this.sessions.get(`${routerId}`);
     if (session === undefined) {
-      if (routerRetried && this.#hasExpiredSessions) return false;
-      const opener = this.#hasExpiredSessions ? routerCall : 0;
+      if (routerRetried && this.#hasAnySessionExpired) return false;
+      const opener = this.#hasAnySessionExpired ? routerCall : 0;
       const opened = {
         lowestPendingCall: routerPending,
         lowestRetainedCall: routerPending,
         highestEvictedCall: 0,
         firstCallNumber: opener,
       };
-      if (this.sessions.set(`${routerId}`, opened) !== null) this.#hasExpiredSessions = true;
+      if (this.sessions.set(`${routerId}`, opened) !== null) this.#hasAnySessionExpired = true;
       return true;
     }
     if (routerCall < session.lowestPendingCall || routerCall <= session.highestEvictedCall) return false;

@@ -18,8 +18,8 @@ import { readFormat1Snapshot } from "./format1-snapshot.ts";
 import { decodeFormat1State, type Format1State } from "./format1-state.ts";
 import { readRequiredFile, throwIfAboveCurrentTerm } from "../recovery/log-recovery.ts";
 
-export interface Format1Server {
-  readonly state: Format1State;
+export interface LoadedFormat1Files {
+  readonly stateFileContent: Format1State;
   readonly snapshot: SnapshotContent | null;
   /**
    * The entries after the snapshot, committed or not. Earlier entries cannot be converted, because it is no longer
@@ -27,7 +27,7 @@ export interface Format1Server {
    */
   readonly entries: readonly Entry[];
   /** Log messages that describe the changes which startup makes to the files. */
-  readonly repairMessages: readonly string[];
+  readonly descriptionsOfRepairs: readonly string[];
 }
 
 interface LogFile extends Format1LogFile {
@@ -46,17 +46,17 @@ export async function readFormat1State(
 
 /**
  * Reads the server's files and converts them in memory. Resolves to null if they are not in format 1. Rejects with the
- * same errors as `readServerContent`.
+ * same errors as `loadServerFiles`.
  */
-export async function readFormat1Server(
+export async function loadFormat1Files(
   fs: FileSystem,
   files: ServerPaths,
   serverId: MemberId,
-): Promise<Format1Server | null> {
+): Promise<LoadedFormat1Files | null> {
   const state = await readFormat1State(fs, files);
   if (state === null) return null;
   const { stateFile, directory } = files;
-  requireOwner(stateFile, "server", state.identity.serverId, serverId);
+  requireFileBelongsTo(stateFile, "server", state.identity.serverId, serverId);
   const names = format1FilesInUse((await fs.listDirectory(directory)) ?? []);
   const { content: snapshot, retries } =
     names.snapshot === null
@@ -72,10 +72,10 @@ export async function readFormat1Server(
     );
   repairs.push(`${directory}: converted from format 1; the release that wrote it cannot read the result`);
   return {
-    state,
+    stateFileContent: state,
     snapshot,
     entries: entries.map((entry) => convertEntry(entry, retries)),
-    repairMessages: repairs,
+    descriptionsOfRepairs: repairs,
   };
 }
 
@@ -85,7 +85,7 @@ async function readSnapshot(
   { identity, hardState }: Format1State,
 ): ReturnType<typeof readFormat1Snapshot> {
   const snapshot = await readFormat1Snapshot(fs, path);
-  requireOwner(path, "cluster", snapshot.content.clusterId, identity.clusterId);
+  requireFileBelongsTo(path, "cluster", snapshot.content.clusterId, identity.clusterId);
   throwIfAboveCurrentTerm(path, snapshot.content.info.position, hardState.currentTerm);
   return snapshot;
 }
@@ -110,8 +110,8 @@ async function readLogFiles(
       break;
     const entries: Format1Entry[] = [];
     const logFile = scanFormat1LogFile(path, bytes, (entry) => entries.push(entry));
-    requireOwner(path, "cluster", logFile.header.clusterId, identity.clusterId);
-    requireOwner(path, "server", logFile.header.serverId, identity.serverId);
+    requireFileBelongsTo(path, "cluster", logFile.header.clusterId, identity.clusterId);
+    requireFileBelongsTo(path, "server", logFile.header.serverId, identity.serverId);
     throwIfAboveCurrentTerm(path, logFile.lastPosition, hardState.currentTerm);
     logFiles.push({ ...logFile, path, entries });
   }
@@ -177,7 +177,12 @@ function isSamePosition(left: LogPosition, right: LogPosition | null): boolean {
   return left.index === right?.index && left.term === right.term;
 }
 
-function requireOwner(path: string, kind: string, found: string | number, expected: string | number): void {
+function requireFileBelongsTo(
+  path: string,
+  kind: string,
+  found: string | number,
+  expected: string | number,
+): void {
   if (found !== expected)
     throw unusableFileError(path, `belongs to ${kind} ${found}, not to ${kind} ${expected}`);
 }

@@ -15,7 +15,7 @@
  */
 import { crc32 } from "node:zlib";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
-import { TEXT_FINGERPRINT_PREFIX } from "../../kv/retries/retry-window.ts";
+import { LEGACY_FINGERPRINT_PREFIX } from "../../kv/retries/retry-window.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError, wrongFormatError } from "../refusal.ts";
 import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
@@ -24,16 +24,16 @@ import type { SnapshotContent } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
 import { textToByteString, splitIntoRows } from "./format1-entry.ts";
 import { Format1DuplicateFilter } from "./format1-retries.ts";
-import { membersOf, parseFields } from "./format1-state.ts";
+import { membersOf, parseJsonObjectOrEmpty } from "./format1-state.ts";
 import { snapshotInfoOf } from "../snapshot/snapshot-stream.ts";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
-import { lazyShape, zod, type InferShape } from "../../../base/shapes/lazy-shape.ts";
+import { lazyZodSchema, zod, type InferShape } from "../../../base/shapes/lazy-shape.ts";
 
-const FILE_PREFIX = '[["';
+const FIRST_LINE_PREFIX = '[["';
 const LINE_PREFIX_BYTES = ',["00000000",'.length;
 const LINE_SUFFIX = "]\n";
 
-const headerShape = lazyShape((z) =>
+const headerShape = lazyZodSchema((z) =>
   z.object({
     clusterId: z.string(),
     index: z.int().min(1),
@@ -42,8 +42,8 @@ const headerShape = lazyShape((z) =>
     members: z.array(z.object({ id: z.int(), address: z.string(), voter: z.boolean() })).optional(),
   }),
 );
-const scalarArrayShape = lazyShape((z) => z.array(z.union([z.string(), z.int()])));
-const sectionShape = lazyShape((z) =>
+const scalarArrayShape = lazyZodSchema((z) => z.array(z.union([z.string(), z.int()])));
+const sectionShape = lazyZodSchema((z) =>
   z
     .strictObject({
       retryCapacity: z.int().min(1),
@@ -59,7 +59,7 @@ const sectionShape = lazyShape((z) =>
 
 export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<boolean> {
   for await (const chunk of readFileInChunks(fs, path))
-    return Buffer.from(chunk.subarray(0, FILE_PREFIX.length)).toString() === FILE_PREFIX;
+    return Buffer.from(chunk.subarray(0, FIRST_LINE_PREFIX.length)).toString() === FIRST_LINE_PREFIX;
   return false;
 }
 
@@ -73,7 +73,7 @@ export async function readFormat1Snapshot(
     readonly loader: KvStateLoader;
   } | null;
   let retries = new Format1DuplicateFilter();
-  const file = await readElements(fs, path, (fields, offset) => {
+  const file = await readHeaderAndSections(fs, path, (fields, offset) => {
     if (begun === null) {
       const header = decodeHeader(path, fields);
       begun = { header, loader: new KvStateLoader(header.index) };
@@ -85,8 +85,8 @@ export async function readFormat1Snapshot(
     if (retryCapacity !== undefined)
       retries = new Format1DuplicateFilter(retryCapacity, sessionCapacity, expiredSessions);
     loadRetryState(retries, section);
-    for (const converted of convertSection(section)) {
-      const wrong = begun.loader.add(JSON.stringify(converted));
+    for (const converted of convertSectionToCurrentFormat(section)) {
+      const wrong = begun.loader.loadSectionOrReturnError(JSON.stringify(converted));
       if (wrong !== null) throw corruptFileError(path, offset, wrong);
     }
   });
@@ -115,7 +115,7 @@ function decodeHeader(path: string, fields: object): InferShape<typeof headerSha
   return header;
 }
 
-function* convertSection({
+function* convertSectionToCurrentFormat({
   retryCapacity,
   data,
   requests,
@@ -134,7 +134,7 @@ function* convertSection({
     };
   if (requests !== undefined)
     yield {
-      requests: requests.map((value, at) => (at % 3 === 1 ? `${TEXT_FINGERPRINT_PREFIX}${value}` : value)),
+      requests: requests.map((value, at) => (at % 3 === 1 ? `${LEGACY_FINGERPRINT_PREFIX}${value}` : value)),
     };
 }
 
@@ -143,7 +143,7 @@ function loadRetryState(
   { requests = [], routedCalls = [], sessions = [] }: InferShape<typeof sectionShape>,
 ): void {
   for (const [name, fingerprint] of splitIntoRows(3, requests))
-    retries.requestFingerprints.set(`${name}`, `${TEXT_FINGERPRINT_PREFIX}${fingerprint}`);
+    retries.requestFingerprints.set(`${name}`, `${LEGACY_FINGERPRINT_PREFIX}${fingerprint}`);
   for (const [name] of splitIntoRows(2, routedCalls)) retries.appliedCalls.set(`${name}`, `${name}`);
   for (const [name, ...numbers] of splitIntoRows(6, sessions)) {
     const [pending = 0, released = 0, forgotten = 0, opener = 0] = numbers.map(Number);
@@ -157,7 +157,7 @@ function loadRetryState(
 }
 
 /** Calls `onElement` for the header and each section. */
-async function readElements(
+async function readHeaderAndSections(
   fs: FileSystem,
   path: string,
   onElement: (fields: object, offset: number) => void,
@@ -168,7 +168,7 @@ async function readElements(
     if (expected === "element") {
       const json = decodeLine(path, line, offset);
       const end = { sections: elements - 1, checksum: checksumText(checksum) };
-      if (!json.startsWith('{"end":')) onElement(parseFields(json), offset);
+      if (!json.startsWith('{"end":')) onElement(parseJsonObjectOrEmpty(json), offset);
       else if (json === JSON.stringify({ end })) expected = "closing";
       else throw corruptFileError(path, offset, "lines before this one are missing, repeated or swapped");
       elements += 1;
@@ -184,7 +184,7 @@ async function readElements(
 function decodeLine(path: string, line: Buffer, offset: number): string {
   const json = line.subarray(LINE_PREFIX_BYTES, -LINE_SUFFIX.length);
   const frame = line.toString("latin1", 0, LINE_PREFIX_BYTES) + line.subarray(-LINE_SUFFIX.length).toString();
-  if (frame === `${offset === 0 ? FILE_PREFIX : ',["'}${checksumText(crc32(json))}",${LINE_SUFFIX}`)
+  if (frame === `${offset === 0 ? FIRST_LINE_PREFIX : ',["'}${checksumText(crc32(json))}",${LINE_SUFFIX}`)
     return json.toString();
   throw corruptFileError(path, offset, "this line is damaged");
 }

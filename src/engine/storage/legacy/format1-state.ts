@@ -3,7 +3,7 @@
  * directory. Its checksum is the CRC-32 of the other fields as compact JSON.
  */
 import { crc32 } from "node:zlib";
-import { jsonOrNull } from "../../../base/json-bytes.ts";
+import { parseJsonOrNull } from "../../../base/json-bytes.ts";
 import { initialConfiguration, type Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
@@ -51,7 +51,7 @@ interface Format1StateFields extends MemberFields {
  * is wrong.
  */
 export function decodeFormat1State(path: string, bytes: Uint8Array): Format1State | null {
-  const { checksum, ...fields } = parseFields(Buffer.from(bytes).toString()) as Format1StateFields;
+  const { checksum, ...fields } = parseJsonObjectOrEmpty(Buffer.from(bytes).toString()) as Format1StateFields;
   if (fields.format !== 1) return null;
   if (checksum !== checksumText(crc32(JSON.stringify(fields)))) {
     throw corruptFileError(path, null, "the checksum does not match");
@@ -81,6 +81,6 @@ export function membersOf({ servers = [], members }: MemberFields): Configuratio
 }
 
 /** Parses a JSON object. Returns an empty object if the text is not JSON. */
-export function parseFields(json: string): object {
-  return Object(jsonOrNull(json));
+export function parseJsonObjectOrEmpty(json: string): object {
+  return Object(parseJsonOrNull(json));
 }

@@ -9,8 +9,8 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
-import type { TermRuns } from "../../raft/term-runs.ts";
-import type { RewritableFile } from "../file-scrubber.ts";
+import type { TermsByLogIndex } from "../../raft/term-runs.ts";
+import type { FileRepairableFromMemory } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { RecoveredStorage } from "../storage.ts";
 import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
@@ -42,7 +42,7 @@ export class CommitIndexFiles {
     this.#clusterId = clusterId;
   }
 
-  get commitHintFile(): RewritableFile {
+  get commitHintFile(): FileRepairableFromMemory {
     const path = `${this.#directory}/${COMMIT_HINT_FILE}`;
     return {
       path,
@@ -58,7 +58,7 @@ export class CommitIndexFiles {
       },
       rewrite: async () => {
         if (this.#commitHintPosition === null) return true;
-        this.#pendingRewrite = this.#writeHint(this.#commitHintPosition);
+        this.#pendingRewrite = this.#writeCommitHintFile(this.#commitHintPosition);
         return this.#pendingRewrite.finally(() => (this.#pendingRewrite = null));
       },
     };
@@ -68,7 +68,7 @@ export class CommitIndexFiles {
    * Reads the commit index from the clean-stop file, or else from the commit hint, and deletes the clean-stop file. The
    * caller must sync the directory before serving requests, to make the deletion durable.
    */
-  async takeCommitIndexAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
+  async consumeSavedCommitIndex(terms: TermsByLogIndex): Promise<Pick<RecoveredStorage, "committed">> {
     const marked = await this.#readPosition(CLEAN_STOP_FILE, terms);
     const mark = `${this.#directory}/${CLEAN_STOP_FILE}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
@@ -80,13 +80,13 @@ export class CommitIndexFiles {
   /** Implements Storage.saveCommitIndex. */
   async save(position: LogPosition, coversServed: boolean): Promise<void> {
     if (this.#pendingRewrite !== null) await this.#pendingRewrite;
-    await this.#writeHint(position);
+    await this.#writeCommitHintFile(position);
     if (!coversServed || !(await this.#writePosition(CLEAN_STOP_FILE, position))) return;
     await this.#fs.syncFile(`${this.#directory}/${CLEAN_STOP_FILE}`);
     await this.#fs.syncDirectory(this.#directory);
   }
 
-  async #writeHint({ index, term }: LogPosition): Promise<boolean> {
+  async #writeCommitHintFile({ index, term }: LogPosition): Promise<boolean> {
     this.#commitHintPosition = null;
     const isWritten = await this.#writePosition(COMMIT_HINT_FILE, { index, term });
     if (isWritten) this.#commitHintPosition = { index, term };
@@ -108,7 +108,7 @@ export class CommitIndexFiles {
     }
   }
 
-  async #readPosition(name: string, terms: TermRuns): Promise<LogPosition | null> {
+  async #readPosition(name: string, terms: TermsByLogIndex): Promise<LogPosition | null> {
     const position = await readCommitHint(this.#fs, this.#directory, this.#clusterId, name);
     return position !== null && terms.termAt(position.index) === position.term ? position : null;
   }

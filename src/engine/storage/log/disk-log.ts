@@ -14,20 +14,20 @@
  *
  * An empty log may have no files. Its next entry is the one after the snapshot, or entry 1.
  */
-import { assert, defined } from "../../../base/assert.ts";
+import { assert, requireDefined } from "../../../base/assert.ts";
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
-import { TermRuns } from "../../raft/term-runs.ts";
+import type { LogReadLimits, FetchedEntries } from "../../raft/batch.ts";
+import { TermsByLogIndex } from "../../raft/term-runs.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
-import { closeOnError, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
+import { closeOnError, VanishedFileError, type AppendableFile, type FileSystem } from "../fs/file-system.ts";
 import { readEntries } from "./log-reading.ts";
 import { LogRecordEncoder } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { truncateOpenFile, removeFile } from "../fs/removal.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
-import { replaceFile, type SyncReferencedFiles } from "../fs/durable-files.ts";
+import { replaceFile, type SyncReferencedFilesCallback } from "../fs/durable-files.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
@@ -40,7 +40,7 @@ const MAX_PADDING_BYTES = 128 * 1024;
  * A log file is padded only if the padding would hold this many appends of the size just written. Otherwise padding is
  * not worth its cost.
  */
-const MIN_APPENDS_PER_PADDING = 8;
+const MIN_APPENDS_TO_FIT_IN_PADDING = 8;
 /**
  * A common divisor of the disk block size and the maximum log file size. Normal writing can leave a log file ending at
  * a block boundary or at that maximum, so `isPossibleLogFileSize` accepts every multiple of this number.
@@ -78,7 +78,10 @@ export interface DiskLogDependencies {
   readonly owner: LogOwner;
   readonly replacedFiles: ReplacedFiles;
   /** Replaces the list of log files in the state file. */
-  readonly saveLogFileNames: (names: readonly string[], syncNamed?: SyncReferencedFiles) => Promise<void>;
+  readonly saveLogFileNames: (
+    names: readonly string[],
+    syncNamed?: SyncReferencedFilesCallback,
+  ) => Promise<void>;
 }
 
 /** Takes ownership of dropped log files, which would otherwise be deleted. */
@@ -94,7 +97,7 @@ export class DiskLog {
   #base: LogPosition;
   #logFiles: readonly LogFile[];
   /** The last log file, which takes the appends; null if there is none. */
-  #appendFile: AppendFile | null;
+  #lastFileHandle: AppendableFile | null;
   /** Whether entries were appended since the last sync. */
   #hasUnsyncedWrites = false;
   /** The offset at which the last log file's padding ends, or 0 if it has not been padded since it was opened or truncated. */
@@ -111,13 +114,13 @@ export class DiskLog {
     parts: DiskLogDependencies,
     base: LogPosition,
     logFiles: readonly LogFile[],
-    file: AppendFile | null,
+    file: AppendableFile | null,
     { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES }: LogOptions,
   ) {
     this.#dependencies = parts;
     this.#base = base;
     this.#logFiles = logFiles;
-    this.#appendFile = file;
+    this.#lastFileHandle = file;
     this.#maxLogFileBytes = maxLogFileBytes;
   }
 
@@ -168,7 +171,7 @@ export class DiskLog {
   positionBefore(index: LogIndex): LogPosition {
     const logFile = this.#logFiles.findLast(({ firstIndex }) => firstIndex <= index);
     const term = logFile?.terms.termAt(index - 1);
-    return { index: index - 1, term: defined(term, `the log has no entry ${index}`) };
+    return { index: index - 1, term: requireDefined(term, `the log has no entry ${index}`) };
   }
 
   /** The total size of the log files, without padding. */
@@ -176,8 +179,8 @@ export class DiskLog {
     return this.#logFiles.reduce((sum, { entriesEndOffset }) => sum + entriesEndOffset, 0);
   }
 
-  /** Implements Storage.firstIndexWithinBytes. */
-  firstIndexWithinBytes(index: LogIndex, maxBytes: number): LogIndex {
+  /** Implements Storage.oldestIndexWithinBytesOf. */
+  oldestIndexWithinBytesOf(index: LogIndex, maxBytes: number): LogIndex {
     let first = Math.min(index, this.lastIndex) + 1;
     let leftBytes = maxBytes;
     for (const { firstIndex, entryOffsets, entriesEndOffset } of this.#logFiles.toReversed()) {
@@ -193,7 +196,7 @@ export class DiskLog {
   }
 
   /** Implements Storage.readLog. */
-  async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
+  async read(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null> {
     const { fs, readingFs = fs, replacedFiles } = this.#dependencies;
     const logFile = this.#logFiles.find(
       ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
@@ -232,19 +235,19 @@ export class DiskLog {
     assert(from > this.#base.index && from <= this.lastIndex, `the log has no entry ${from}`);
     this.#truncationCount += 1;
     this.#firstIndexBeingWritten = from;
-    await this.#truncateFiles(from);
+    await this.#truncateOrDeleteFilesFrom(from);
     this.#firstIndexBeingWritten = Infinity;
   }
 
-  async #truncateFiles(from: LogIndex): Promise<void> {
-    await this.#unlistAndDropAllExcept(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
+  async #truncateOrDeleteFilesFrom(from: LogIndex): Promise<void> {
+    await this.#saveFileListAndDropOthers(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
-    const last = defined(this.#logFiles.at(-1), "there is a log file");
+    const last = requireDefined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - last.firstIndex;
-    const file = defined(this.#appendFile, "the last log file is open");
+    const file = requireDefined(this.#lastFileHandle, "the last log file is open");
     await truncateOpenFile(
       file,
-      defined(last.entryOffsets[kept], "the log file has the entry"),
+      requireDefined(last.entryOffsets[kept], "the log file has the entry"),
       "uncommitted",
     );
     await file.sync();
@@ -280,13 +283,13 @@ export class DiskLog {
   /** Makes the appended entries durable. */
   async sync(): Promise<void> {
     if (!this.#hasUnsyncedWrites) return;
-    await this.#appendFile?.sync();
+    await this.#lastFileHandle?.sync();
     this.#hasUnsyncedWrites = false;
   }
 
   async close(): Promise<void> {
     await this.#restoreDeletedFile().catch(nullIfRaftKvError);
-    await this.#appendFile?.close();
+    await this.#lastFileHandle?.close();
   }
 
   /**
@@ -294,7 +297,7 @@ export class DiskLog {
    * read its entries.
    */
   async #restoreDeletedFile(): Promise<void> {
-    const [last, bytes] = [this.logFiles.at(-1), await this.#appendFile?.readIfDeleted?.()];
+    const [last, bytes] = [this.logFiles.at(-1), await this.#lastFileHandle?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
     const [fs, path] = [
       this.#dependencies.readingFs ?? this.#dependencies.fs,
@@ -308,10 +311,10 @@ export class DiskLog {
   }
 
   get #needsNewLogFile(): boolean {
-    if (this.#appendFile === null) return true;
+    if (this.#lastFileHandle === null) return true;
     const last = this.#logFiles.at(-1) as LogFile;
     return (
-      (this.#appendFile.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) &&
+      (this.#lastFileHandle.size >= this.#maxLogFileBytes || this.#damagedFiles.has(last)) &&
       last.entryOffsets.length !== 0
     );
   }
@@ -321,16 +324,16 @@ export class DiskLog {
    * Returns the array index of the first entry that was not written.
    */
   async #appendOneBatch(entries: readonly Entry[], at: number): Promise<number> {
-    const file = defined(this.#appendFile, "the last log file is open");
-    const last = defined(this.#logFiles.at(-1), "there is a log file");
+    const file = requireDefined(this.#lastFileHandle, "the last log file is open");
+    const last = requireDefined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
     let next = at;
     const availableBytes = Math.min(TARGET_WRITE_BYTES, this.#maxLogFileBytes - start);
     while (next < entries.length && (next === at || this.#recordEncoder.size < availableBytes)) {
-      const entry = defined(entries[next], "the position is inside the array");
+      const entry = requireDefined(entries[next], "the position is inside the array");
       last.terms.append(entry.index, entry.term);
       last.entryOffsets.push(start + this.#recordEncoder.size);
-      this.#recordEncoder.add({ entry, wasWrittenAfterSync: !this.#hasUnsyncedWrites });
+      this.#recordEncoder.add({ entry, wereEarlierRecordsSynced: !this.#hasUnsyncedWrites });
       this.#hasUnsyncedWrites = true;
       next++;
     }
@@ -339,23 +342,23 @@ export class DiskLog {
     await file.append(bytes);
     assert(file.size === start + bytes.length, "the file is as long as its records");
     this.#recordEncoder.clear();
-    if (file.size >= this.#paddingEndOffset) await this.#pad(file, bytes.length);
+    if (file.size >= this.#paddingEndOffset) await this.#preallocate(file, bytes.length);
     return next;
   }
 
-  async #pad(file: AppendFile, appendedBytes: number): Promise<void> {
+  async #preallocate(file: AppendableFile, appendedBytes: number): Promise<void> {
     const byteLength = Math.min(MAX_PADDING_BYTES, file.size, this.#maxLogFileBytes - file.size);
-    if (byteLength < MIN_APPENDS_PER_PADDING * appendedBytes) return;
+    if (byteLength < MIN_APPENDS_TO_FIT_IN_PADDING * appendedBytes) return;
     this.#paddingEndOffset = file.size + byteLength;
     await file.pad(byteLength);
   }
 
   /** Begins a new log file after the last entry. */
   async #startNewLogFile(): Promise<void> {
-    if (this.#appendFile !== null && this.#appendFile.size < this.#maxLogFileBytes) {
+    if (this.#lastFileHandle !== null && this.#lastFileHandle.size < this.#maxLogFileBytes) {
       // The file is not full, so it is being closed early because of damage. Remove its padding, because only the last
       // log file may have padding.
-      await truncateOpenFile(this.#appendFile, this.#appendFile.size, "noData");
+      await truncateOpenFile(this.#lastFileHandle, this.#lastFileHandle.size, "noData");
       this.#hasUnsyncedWrites = true;
     }
     await this.sync();
@@ -363,7 +366,7 @@ export class DiskLog {
     const firstIndex = this.lastIndex + 1;
     const name = logFileName(firstIndex);
     const header = encodeLogFileHeader(owner, firstIndex, this.lastTerm);
-    const terms = new TermRuns({ index: this.lastIndex, term: this.lastTerm });
+    const terms = new TermsByLogIndex({ index: this.lastIndex, term: this.lastTerm });
     const next: LogFile = { name, firstIndex, terms, entryOffsets: [], entriesEndOffset: header.length };
     const file = await fs.openAppend(pathOf(this.#dependencies, next));
     await closeOnError(file, async () => {
@@ -372,14 +375,14 @@ export class DiskLog {
       const names = [...this.#logFiles, next].map(({ name }) => name);
       await saveLogFileNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
     });
-    await this.#appendFile?.close();
+    await this.#lastFileHandle?.close();
     this.#logFiles = [...this.#logFiles, next];
-    this.#appendFile = file;
+    this.#lastFileHandle = file;
     this.#paddingEndOffset = 0;
   }
 
   /** Rewrites the state file so that it lists only the `kept` log files, and then deletes the other log files. */
-  async #unlistAndDropAllExcept(kept: readonly LogFile[]): Promise<void> {
+  async #saveFileListAndDropOthers(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
     await this.#dependencies.saveLogFileNames(kept.map(({ name }) => name));
     await this.#dropAllExcept(kept);
@@ -390,10 +393,10 @@ export class DiskLog {
     const dropped = this.#logFiles.filter((logFile) => !kept.includes(logFile));
     const last = kept.at(-1);
     if (last !== this.#logFiles.at(-1)) {
-      await this.#appendFile?.close();
-      this.#appendFile = null;
+      await this.#lastFileHandle?.close();
+      this.#lastFileHandle = null;
       if (last !== undefined)
-        this.#appendFile = await reopenLogFile(
+        this.#lastFileHandle = await reopenLogFile(
           this.#dependencies,
           last,
           (size) => size > (last.entryOffsets.at(-1) ?? 0),
@@ -424,7 +427,7 @@ async function reopenLogFile(
   logFile: LogFile,
   isExpectedSize: (size: number) => boolean,
   paddingBytes: number = 0,
-): Promise<AppendFile> {
+): Promise<AppendableFile> {
   const path = pathOf(parts, logFile);
   if (!parts.fs.exists(path)) throw new VanishedFileError(path);
   const file = await parts.fs.openAppend(path, paddingBytes);

@@ -15,7 +15,7 @@ import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { isDiskFull } from "../../../base/errors.ts";
 import { type LogPosition, isLessUpToDate } from "../../raft/snapshot-position.ts";
-import { closeOnError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
+import { closeOnError, type AppendableFile, type FileSystem } from "../fs/file-system.ts";
 import { truncateOpenFile } from "../fs/removal.ts";
 import { END_MARK_FILE } from "../server-files.ts";
 import { firstRecordOf, FixedLengthRecordEncoder } from "../text-record.ts";
@@ -27,7 +27,7 @@ export interface SyncedLogEnd extends LogPosition {
   /**
    * True if the member has acknowledged no entry after this position. False if it may have, as after a power loss.
    */
-  readonly coversAllAcks: boolean;
+  readonly coversAllAckedEntries: boolean;
 }
 
 export interface EndMarkFields extends LogPosition {
@@ -53,7 +53,7 @@ export async function readEndMark(
   const fields = await readEndMarkFields(fs, directory, clusterId);
   if (fields === null) return null;
   const { index, term, bootId } = fields;
-  return { index, term, coversAllAcks: bootId === "" || bootId === fs.bootId() };
+  return { index, term, coversAllAckedEntries: bootId === "" || bootId === fs.bootId() };
 }
 
 /** Reads the mark's raw fields. Resolves to null if it is missing, damaged, or from another cluster. */
@@ -70,7 +70,7 @@ export async function readEndMarkFields(
 export class EndMark {
   readonly #fs: FileSystem;
   readonly #path: string;
-  #file: AppendFile;
+  #file: AppendableFile;
   readonly #clusterIdChecksum: number;
   readonly #recordEncoder = new FixedLengthRecordEncoder(PADDED_JSON_LENGTH);
   #bootId: string;
@@ -78,7 +78,13 @@ export class EndMark {
   #end: LogPosition;
   #lastSync: Promise<void> = Promise.resolve();
 
-  private constructor(fs: FileSystem, path: string, file: AppendFile, clusterId: string, end: LogPosition) {
+  private constructor(
+    fs: FileSystem,
+    path: string,
+    file: AppendableFile,
+    clusterId: string,
+    end: LogPosition,
+  ) {
     this.#fs = fs;
     this.#path = path;
     this.#file = file;

@@ -17,7 +17,7 @@
  * If the disk loses the last synced records, the file also looks torn. end-mark.ts detects that case.
  */
 import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
-import { TermRuns } from "../../raft/term-runs.ts";
+import { TermsByLogIndex } from "../../raft/term-runs.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "./log-record.ts";
 import { corruptFileError, unusableFileError, wrongFormatError } from "../refusal.ts";
 import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
@@ -28,7 +28,7 @@ import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 export interface LogFile {
   readonly name: string;
   readonly firstIndex: LogIndex;
-  readonly terms: TermRuns;
+  readonly terms: TermsByLogIndex;
   /** The byte offset of each entry's record. With all offsets in memory, a truncation does not have to read the file. */
   readonly entryOffsets: number[];
   /** Where the last entry ends, in bytes. */
@@ -60,7 +60,7 @@ interface LogFileHeader extends LogOwner {
 export interface LogFileContent {
   readonly header: LogFileHeader;
   readonly entries: readonly Entry[];
-  readonly terms: TermRuns;
+  readonly terms: TermsByLogIndex;
   /** Where the record of each entry starts, in bytes. */
   readonly entryOffsets: number[];
   /** Where the last entry ends, in bytes. */
@@ -105,7 +105,7 @@ export function readIntactPart(
 ): LogFileContent & { readonly damage: RaftKvError | null } {
   const bytes = stripLogPadding(file);
   const { header, headerEnd } = readHeaderAndCheckOwner(path, bytes, owner);
-  const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
+  const terms = new TermsByLogIndex({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
   const offsets: number[] = [];
   let damage: RaftKvError | null = null;
@@ -256,7 +256,7 @@ function laterRecordProvesSync(bytes: Buffer, offset: number): boolean {
     // A zeroed sector may have erased the previous record's terminator, so the next record may start right after the
     // NULs.
     const lastNul = bytes.subarray(start, end).lastIndexOf(NUL);
-    if (decodeLogRecord(bytes, start + lastNul + 1, end)?.wasWrittenAfterSync === true) return true;
+    if (decodeLogRecord(bytes, start + lastNul + 1, end)?.wereEarlierRecordsSynced === true) return true;
     start = end + 1;
   }
   return false;

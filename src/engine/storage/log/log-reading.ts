@@ -1,9 +1,9 @@
 /** Reads log files in slices, and verifies each record. Used for replication, backups, scrubbing and recovery at startup. */
 import { isCorruptionError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
-import { TermRuns } from "../../raft/term-runs.ts";
-import type { FileSystem, ReadFile } from "../fs/file-system.ts";
+import type { LogReadLimits, FetchedEntries } from "../../raft/batch.ts";
+import { TermsByLogIndex } from "../../raft/term-runs.ts";
+import type { FileSystem, ReadableFile } from "../fs/file-system.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
 import {
   MAX_LOG_HEADER_BYTES,
@@ -28,7 +28,7 @@ export async function readEntries(
   path: string,
   { firstIndex, terms, entryOffsets, entriesEndOffset: fileEnd }: LogFile,
   from: LogIndex,
-  limits: EntryLimits,
+  limits: LogReadLimits,
 ): Promise<FetchedEntries | null> {
   const first = from - firstIndex;
   const start = entryOffsets[first] ?? fileEnd;
@@ -53,7 +53,7 @@ export async function readEntries(
  * torn or damaged; `readIntactPart` gives the details. Rejects on a file system error, or for a file of another server,
  * cluster or format.
  */
-export function scanIntactFile(
+export function readLogFileIfIntact(
   fs: FileSystem,
   path: string,
   owner: LogOwner,
@@ -66,7 +66,7 @@ export function scanIntactFile(
 }
 
 async function scanOpenLogFile(
-  file: ReadFile,
+  file: ReadableFile,
   path: string,
   owner: LogOwner,
   keeps: (entry: Entry) => boolean,
@@ -76,7 +76,7 @@ async function scanOpenLogFile(
     await readBuffer(file, 0, MAX_LOG_HEADER_BYTES),
     owner,
   );
-  const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
+  const terms = new TermsByLogIndex({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
   const offsets: number[] = [];
   let end = headerEnd;
@@ -127,13 +127,13 @@ function decodeRecords(bytes: Buffer, accepts: (entry: Entry, offset: number) =>
 async function withFile<T>(
   fs: FileSystem,
   path: string,
-  read: (file: ReadFile) => Promise<T>,
+  read: (file: ReadableFile) => Promise<T>,
 ): Promise<T | null> {
   const file = await fs.openRead(path);
   return file === null ? null : read(file).finally(() => file.close());
 }
 
-async function readBuffer(file: ReadFile, offset: number, maxBytes: number): Promise<Buffer> {
+async function readBuffer(file: ReadableFile, offset: number, maxBytes: number): Promise<Buffer> {
   const bytes = await file.read(offset, maxBytes);
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }

@@ -2,11 +2,11 @@
  * A log record contains one entry:
  *
  *   checksum     4 bytes, little-endian: the CRC-32 of the whole record, with zeros in this place
- *   position     a varint: twice the entry's index, plus 1 if `wasWrittenAfterSync` is set
+ *   position     a varint: twice the entry's index, plus 1 if `wereEarlierRecordsSynced` is set
  *   entry        the message LogEntry of raft.proto, as in AppendEntries
  *   terminator   the byte RECORD_TERMINATOR
  *
- * `wasWrittenAfterSync` is set in the first record after each sync. It proves that no earlier record is a torn write.
+ * `wereEarlierRecordsSynced` is set in the first record after each sync. It proves that no earlier record is a torn write.
  *
  * The terminator and NUL never occur inside a record. So the next record can be found after any damage, and a sector of
  * NULs is known to be unwritten. Where the data contains these bytes, each is replaced by ESCAPE and the byte with one
@@ -43,34 +43,34 @@ const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 
 /** Caches the DataView of the most recently used buffer. */
 class DataViewCache {
-  #bytes: Buffer | null = null;
+  #lastBuffer: Buffer | null = null;
   #view = new DataView<ArrayBufferLike>(new ArrayBuffer(0));
 
-  of(bytes: Buffer): DataView {
-    if (bytes !== this.#bytes) this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-    this.#bytes = bytes;
+  viewOf(bytes: Buffer): DataView {
+    if (bytes !== this.#lastBuffer) this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+    this.#lastBuffer = bytes;
     return this.#view;
   }
 }
 
 const writer = new MessageWriter();
-const sourceView = new DataViewCache();
+const inputDataViewCache = new DataViewCache();
 
-const DECODE_BUFFER_BYTES = 16 * 1024;
-/** Short records are decoded into this buffer, from `decodeBufferOffset` on. */
-let decodeBuffer = Buffer.alloc(0);
-let decodeBufferOffset = 0;
+const SHARED_DECODING_BUFFER_BYTES = 16 * 1024;
+/** Short records are decoded into this buffer, from `sharedDecodingBufferOffset` on. */
+let sharedDecodingBuffer = Buffer.alloc(0);
+let sharedDecodingBufferOffset = 0;
 
 export interface LogRecord {
   readonly entry: Entry;
   /** Whether everything before the record was durable when it was written. */
-  readonly wasWrittenAfterSync: boolean;
+  readonly wereEarlierRecordsSynced: boolean;
 }
 
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
 export class LogRecordEncoder {
   #bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
-  readonly #view = new DataViewCache();
+  readonly #dataViewCache = new DataViewCache();
   #size = 0;
 
   /** The size of the encoded records, in bytes. */
@@ -88,7 +88,7 @@ export class LogRecordEncoder {
     this.#size = 0;
   }
 
-  add({ entry, wasWrittenAfterSync }: LogRecord): void {
+  add({ entry, wereEarlierRecordsSynced }: LogRecord): void {
     const { payload } = entry;
     // The command comes last in an encoded entry, so a long one can be appended separately.
     const long =
@@ -97,7 +97,7 @@ export class LogRecordEncoder {
     const endAt = writer.reserve(1);
     writer.buffer[endAt] = RECORD_TERMINATOR;
     writeEntry(writer, long === null ? entry : { ...entry, payload: EMPTY_COMMAND });
-    writer.writeInteger(2 * entry.index + (wasWrittenAfterSync ? 1 : 0));
+    writer.writeInteger(2 * entry.index + (wereEarlierRecordsSynced ? 1 : 0));
     const start = writer.reserve(CHECKSUM_BYTES);
     const { buffer } = writer;
     buffer.writeUInt32LE(0, start);
@@ -106,13 +106,13 @@ export class LogRecordEncoder {
         ? crc32(buffer.subarray(start))
         : crc32(TERMINATOR_BUFFER, crc32(long, crc32(buffer.subarray(start, -1))));
     buffer.writeUInt32LE(checksum, start);
-    this.#reserve(2 * (writer.byteLength + (long?.length ?? 0)));
+    this.#ensureRoomFor(2 * (writer.byteLength + (long?.length ?? 0)));
     this.#addEscaped(buffer, start, buffer.length - 1);
-    if (long !== null) this.#addLongCommand(long);
+    if (long !== null) this.#addEscapedPreferringSimd(long);
     this.#bytes[this.#size++] = RECORD_TERMINATOR;
   }
 
-  #addLongCommand(command: Buffer): void {
+  #addEscapedPreferringSimd(command: Buffer): void {
     const vectors = getSimdEscaper();
     if (vectors === null) this.#addEscaped(command, 0, command.length);
     else this.#size = vectors.escape(command, this.#bytes, this.#size);
@@ -121,8 +121,8 @@ export class LogRecordEncoder {
   #addEscaped(record: Buffer, start: number, end: number): void {
     const bytes = this.#bytes;
     let size = this.#size;
-    const from = sourceView.of(record);
-    const to = this.#view.of(bytes);
+    const from = inputDataViewCache.viewOf(record);
+    const to = this.#dataViewCache.viewOf(bytes);
     for (let at = start; at < end;) {
       // Fast path: copy four bytes at a time until a word may need escaping.
       for (; at + 4 <= end; at += 4, size += 4) {
@@ -142,7 +142,7 @@ export class LogRecordEncoder {
     this.#size = size;
   }
 
-  #reserve(byteLength: number): void {
+  #ensureRoomFor(byteLength: number): void {
     const needed = this.#size + byteLength;
     if (needed <= this.#bytes.length) return;
     const larger = Buffer.allocUnsafe(2 ** Math.ceil(Math.log2(needed)));
@@ -163,16 +163,19 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
   const cursor = new MessageCursor(content, CHECKSUM_BYTES);
   const position = cursor.readInteger();
   const entry = decodeEntry(Math.floor(position / 2), cursor);
-  return { entry, wasWrittenAfterSync: position % 2 === 1 };
+  return { entry, wereEarlierRecordsSynced: position % 2 === 1 };
 }
 
 /** Unescapes a short record into a shared buffer, because an allocation costs more than the decoding. */
 function unescapeShortRecord(bytes: Buffer, start: number, end: number): Buffer {
-  if (decodeBufferOffset + end - start > decodeBuffer.length)
-    [decodeBuffer, decodeBufferOffset] = [Buffer.allocUnsafeSlow(DECODE_BUFFER_BYTES), 0];
-  const first = decodeBufferOffset;
-  decodeBufferOffset = unescapeBytes(bytes, start, end, decodeBuffer, first);
-  return decodeBuffer.subarray(first, decodeBufferOffset);
+  if (sharedDecodingBufferOffset + end - start > sharedDecodingBuffer.length)
+    [sharedDecodingBuffer, sharedDecodingBufferOffset] = [
+      Buffer.allocUnsafeSlow(SHARED_DECODING_BUFFER_BYTES),
+      0,
+    ];
+  const first = sharedDecodingBufferOffset;
+  sharedDecodingBufferOffset = unescapeBytes(bytes, start, end, sharedDecodingBuffer, first);
+  return sharedDecodingBuffer.subarray(first, sharedDecodingBufferOffset);
 }
 
 function unescapeLongRecord(stored: Buffer): Buffer {

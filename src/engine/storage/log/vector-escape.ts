@@ -79,18 +79,18 @@ class SimdEscaper {
   }
 }
 
-let sharedEscaper: SimdEscaper | null | undefined;
+let sharedSimdEscaper: SimdEscaper | null | undefined;
 
 /**
  * Returns the shared SIMD implementation, or null if WebAssembly cannot run for lack of executable memory, address
  * space or vector instructions.
  */
 export function getSimdEscaper(): SimdEscaper | null {
-  if (sharedEscaper !== undefined) return sharedEscaper;
+  if (sharedSimdEscaper !== undefined) return sharedSimdEscaper;
   try {
-    sharedEscaper = new SimdEscaper();
+    sharedSimdEscaper = new SimdEscaper();
   } catch {
-    sharedEscaper = null;
+    sharedSimdEscaper = null;
   }
-  return sharedEscaper;
+  return sharedSimdEscaper;
 }

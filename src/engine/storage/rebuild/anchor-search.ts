@@ -10,53 +10,53 @@
  */
 import { RollingCrc32 } from "../../../base/crc/rolling-crc.ts";
 import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
-import type { ReadFile } from "../fs/file-system.ts";
+import type { ReadableFile } from "../fs/file-system.ts";
 import { scanForRecordHeaders } from "./key-records.ts";
 
 /**
  * A lost value is located through its neighbours in the file, called anchors. This many on each side are used, because
  * the nearest one may be damaged too.
  */
-const ANCHORS_PER_SIDE = 2;
+const NEIGHBOURS_ON_EACH_SIDE = 2;
 /** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
-const MAX_ANCHORS = 16;
-const MAX_OFFSETS_PER_CHECKSUM = 8;
+const MAX_NEIGHBOURS_PER_LOST_VALUE = 16;
+const MAX_MATCHES_PER_CHECKSUM = 8;
 /** For values of up to this many bytes, the length and the CRC-32 identify the value uniquely. */
-const MAX_UNIQUE_CRC_VALUE_BYTES = 4;
+const MAX_BYTES_WITHOUT_CRC_COLLISION = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
 const CHECKSUM_FILTER_MASK = 0xffff;
 
 type LengthAndChecksum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
-interface NeighbourAnchor extends LengthAndChecksum {
-  readonly wantedValue: ValueIdentity;
+interface NeighbourOfLostValue extends LengthAndChecksum {
+  readonly lostValue: ValueIdentity;
   /** The offset of the wanted value relative to the anchor's start, in bytes. */
-  readonly bytesToWantedValue: number;
+  readonly relativeOffsetOfLostValue: number;
 }
 
 export class LostValueSearch {
   /** The values found so far, by length and checksum. */
   readonly #foundValues = new Map<string, Uint8Array>();
-  readonly #wantedByChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
-  readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, NeighbourAnchor>>;
+  readonly #lostValuesByChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
+  readonly #neighboursByLostValue: ReadonlyMap<ValueIdentity, Map<string, NeighbourOfLostValue>>;
 
   constructor(allNames: readonly ValueIdentity[]) {
     // Several wanted values may have the same content, so search for each content only once. Otherwise the work would
     // be quadratic in the number of duplicates.
     const names = [...new Map(allNames.map((name) => [lengthAndChecksumKey(name), name])).values()];
-    this.#wantedByChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
-    this.#anchors = new Map(names.map((name) => [name, new Map()]));
+    this.#lostValuesByChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
+    this.#neighboursByLostValue = new Map(names.map((name) => [name, new Map()]));
     for (const name of names)
-      if (name.valueLength <= MAX_UNIQUE_CRC_VALUE_BYTES) this.#addAnchor(name, name, 0);
+      if (name.valueLength <= MAX_BYTES_WITHOUT_CRC_COLLISION) this.#addNeighbour(name, name, 0);
   }
 
-  foundCopyOf(name: ValueIdentity): Uint8Array | null {
+  getFoundValue(name: ValueIdentity): Uint8Array | null {
     return this.#foundValues.get(lengthAndChecksumKey(name)) ?? null;
   }
 
   /** Reads a keys file, which may be damaged, and records the neighbours of each wanted value as anchors for the search. */
-  async collectAnchors(chunks: AsyncIterable<Uint8Array>): Promise<void> {
+  async collectNeighboursFromKeysFile(chunks: AsyncIterable<Uint8Array>): Promise<void> {
     /** The preceding records, nearest first. */
     const recent: LengthAndChecksum[] = [];
     for await (const heads of scanForRecordHeaders(chunks)) {
@@ -64,10 +64,10 @@ export class LostValueSearch {
         let distance = 0;
         for (const earlier of recent) {
           distance += earlier.valueLength;
-          this.#addAnchor(head, earlier, distance);
-          this.#addAnchor(earlier, head, -distance);
+          this.#addNeighbour(head, earlier, distance);
+          this.#addNeighbour(earlier, head, -distance);
         }
-        if (recent.unshift(head) > ANCHORS_PER_SIDE) recent.pop();
+        if (recent.unshift(head) > NEIGHBOURS_ON_EACH_SIDE) recent.pop();
       }
     }
   }
@@ -76,43 +76,44 @@ export class LostValueSearch {
    * Searches a values file, with at most one scan per anchor length. Skips the anchors in `failedAnchors`, and adds to it
    * those that locate nothing in this file.
    */
-  async searchValues(file: ReadFile, failedAnchors: Set<string>): Promise<void> {
-    const all = [...this.#anchors.values()].flatMap((anchors) => anchors.values().toArray());
+  async searchInValuesFile(file: ReadableFile, failedAnchors: Set<string>): Promise<void> {
+    const all = [...this.#neighboursByLostValue.values()].flatMap((anchors) => anchors.values().toArray());
     const bySum = Map.groupBy(all, lengthAndChecksumKey);
-    for (const name of this.#anchors.keys())
+    for (const name of this.#neighboursByLostValue.keys())
       for (const offset of [0, file.size - name.valueLength])
-        await this.#tryOffset(file, name, offset, bySum);
+        await this.#lookForValueAtOffset(file, name, offset, bySum);
     for (const [length, anchors] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
       const needed = anchors.filter(
-        (each) => this.foundCopyOf(each.wantedValue) === null && !failedAnchors.has(anchorKey(each)),
+        (each) =>
+          this.getFoundValue(each.lostValue) === null && !failedAnchors.has(uniqueKeyOfNeighbour(each)),
       );
       if (needed.length === 0 || length > file.size) continue;
-      const offsets = await findChecksumOffsets(
+      const offsets = await findOffsetsMatchingChecksums(
         file,
         length,
         needed.map(({ valueChecksum }) => valueChecksum),
       );
-      for (const { wantedValue, valueChecksum, bytesToWantedValue } of needed)
+      for (const { lostValue, valueChecksum, relativeOffsetOfLostValue } of needed)
         for (const offset of offsets.get(valueChecksum) ?? [])
-          await this.#tryOffset(file, wantedValue, offset + bytesToWantedValue, bySum);
+          await this.#lookForValueAtOffset(file, lostValue, offset + relativeOffsetOfLostValue, bySum);
       for (const each of needed)
-        if (this.foundCopyOf(each.wantedValue) === null) failedAnchors.add(anchorKey(each));
+        if (this.getFoundValue(each.lostValue) === null) failedAnchors.add(uniqueKeyOfNeighbour(each));
     }
   }
 
-  #addAnchor(
+  #addNeighbour(
     value: LengthAndChecksum,
     { valueLength, valueChecksum }: LengthAndChecksum,
     distance: number,
   ): void {
-    for (const wanted of this.#wantedByChecksum.get(value.valueChecksum) ?? []) {
-      const anchors = this.#anchors.get(wanted);
-      if (anchors !== undefined && anchors.size < MAX_ANCHORS)
+    for (const wanted of this.#lostValuesByChecksum.get(value.valueChecksum) ?? []) {
+      const anchors = this.#neighboursByLostValue.get(wanted);
+      if (anchors !== undefined && anchors.size < MAX_NEIGHBOURS_PER_LOST_VALUE)
         anchors.set(`${valueLength} ${valueChecksum} ${distance}`, {
-          wantedValue: wanted,
+          lostValue: wanted,
           valueLength,
           valueChecksum,
-          bytesToWantedValue: distance,
+          relativeOffsetOfLostValue: distance,
         });
     }
   }
@@ -121,20 +122,20 @@ export class LostValueSearch {
    * Tests whether the value `first` is at `firstOffset`. A match also gives the offsets of any wanted values next to
    * it, so those are tested without another scan.
    */
-  async #tryOffset(
-    file: ReadFile,
+  async #lookForValueAtOffset(
+    file: ReadableFile,
     first: ValueIdentity,
     firstOffset: number,
-    bySum: ReadonlyMap<string, readonly NeighbourAnchor[]>,
+    bySum: ReadonlyMap<string, readonly NeighbourOfLostValue[]>,
   ): Promise<void> {
     const candidates = [{ name: first, offset: firstOffset }];
     for (const { name, offset } of candidates) {
-      if (this.foundCopyOf(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
+      if (this.getFoundValue(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
       const bytes = await file.read(offset, name.valueLength);
       if (!isIntactCopy(name, bytes)) continue;
       this.#foundValues.set(lengthAndChecksumKey(name), bytes);
-      for (const { wantedValue, bytesToWantedValue } of bySum.get(lengthAndChecksumKey(name)) ?? [])
-        candidates.push({ name: wantedValue, offset: offset + bytesToWantedValue });
+      for (const { lostValue, relativeOffsetOfLostValue } of bySum.get(lengthAndChecksumKey(name)) ?? [])
+        candidates.push({ name: lostValue, offset: offset + relativeOffsetOfLostValue });
     }
   }
 }
@@ -143,16 +144,16 @@ function lengthAndChecksumKey({ valueLength, valueChecksum }: LengthAndChecksum)
   return `${valueLength} ${valueChecksum}`;
 }
 
-function anchorKey(anchor: NeighbourAnchor): string {
-  return `${lengthAndChecksumKey(anchor)} ${anchor.bytesToWantedValue} ${lengthAndChecksumKey(anchor.wantedValue)}`;
+function uniqueKeyOfNeighbour(anchor: NeighbourOfLostValue): string {
+  return `${lengthAndChecksumKey(anchor)} ${anchor.relativeOffsetOfLostValue} ${lengthAndChecksumKey(anchor.lostValue)}`;
 }
 
 /**
  * Scans the file with a rolling CRC-32 over `length` bytes. Resolves to the first few offsets at which each of
  * `checksums` matches.
  */
-async function findChecksumOffsets(
-  file: ReadFile,
+async function findOffsetsMatchingChecksums(
+  file: ReadableFile,
   length: number,
   checksums: readonly number[],
 ): Promise<ReadonlyMap<number, readonly number[]>> {
@@ -167,7 +168,7 @@ async function findChecksumOffsets(
       window.roll(leaving[at] as number, entering[at] as number);
       if (filter[window.checksum & CHECKSUM_FILTER_MASK] === 0) continue;
       const known = offsets.get(window.checksum);
-      if (known !== undefined && known.length < MAX_OFFSETS_PER_CHECKSUM) known.push(start + at + 1);
+      if (known !== undefined && known.length < MAX_MATCHES_PER_CHECKSUM) known.push(start + at + 1);
     }
   };
   for (let start = 0; start + length < file.size; start += CHUNK_BYTES)

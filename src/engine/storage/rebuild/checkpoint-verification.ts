@@ -8,7 +8,12 @@ import { segmentFileName } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../state-file.ts";
 import { ChecksumVerifier } from "../values/segment-reading.ts";
-import { readSourceChunks, readAvailableBytes, STATE_FILE_ALIAS, type FileSource } from "./file-source.ts";
+import {
+  readSourceChunks,
+  readFileAsFarAsPossible,
+  STATE_FILE_NAME_IN_REQUESTS,
+  type FileChunkReader,
+} from "./file-source.ts";
 import { decodeKeyRecords } from "./key-records.ts";
 
 /**
@@ -17,12 +22,12 @@ import { decodeKeyRecords } from "./key-records.ts";
  * segments are added to `verifiedSegments`, so that a retry can skip them.
  */
 export async function findDamagedValues(
-  source: FileSource,
+  source: FileChunkReader,
   verifiedSegments: Set<string> = new Set(),
 ): Promise<readonly ValueIdentity[]> {
   const { snapshot, segments: numbers = [] } = decodeStateFile(
-    STATE_FILE_ALIAS,
-    await readAvailableBytes(source, STATE_FILE_ALIAS),
+    STATE_FILE_NAME_IN_REQUESTS,
+    await readFileAsFarAsPossible(source, STATE_FILE_NAME_IN_REQUESTS),
   );
   if (snapshot === null) return [];
   const { segmentList } = await loadSnapshot(snapshot, readSourceChunks(source, snapshot));
@@ -37,7 +42,7 @@ export async function findDamagedValues(
 }
 
 async function findDamagedValuesInSegment(
-  source: FileSource,
+  source: FileChunkReader,
   number: number,
   info: SegmentInfo,
 ): Promise<readonly ValueIdentity[]> {
@@ -53,7 +58,7 @@ async function findDamagedValuesInSegment(
         if (next.done === true) break;
         unchecked = Buffer.concat([unchecked, next.value]);
       }
-      const isDead = ((info.deadBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
+      const isDead = ((info.deadRecordBitmap[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
       if (!isDead && !isIntactCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
       [unchecked, record] = [unchecked.subarray(name.valueLength), record + 1];
     }
@@ -63,7 +68,7 @@ async function findDamagedValuesInSegment(
 
 /** Yields a file's chunks. Throws if its size or checksum differs from `sum`. */
 async function* readVerifiedChunks(
-  source: FileSource,
+  source: FileChunkReader,
   name: string,
   sum: SizeAndChecksum,
 ): AsyncGenerator<Uint8Array> {

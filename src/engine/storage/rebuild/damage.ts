@@ -5,14 +5,14 @@ import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isFormat1DataFile } from "../legacy/format1-names.ts";
 import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
-import { readServerContent } from "../recovery/server-recovery.ts";
+import { loadServerFiles } from "../recovery/server-recovery.ts";
 import {
   CORRUPT_MARKER_FILE,
   DAMAGE_MARKER_FILE,
   isLogFile,
   isServerDataFile,
   type ServerPaths,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   STATE_COPY_FILE,
 } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
@@ -25,16 +25,16 @@ import { removeFile } from "../fs/removal.ts";
  * The largest state file in which a flipped bit is corrected. The repair tries every bit, which would take too many
  * seconds for a larger file.
  */
-const MAX_BIT_REPAIR_FILE_BYTES = 8 * 1024;
+const MAX_BYTES_TO_SEARCH_FOR_BIT_FLIP = 8 * 1024;
 
 /** Thrown when a running member can no longer use its files. The process then restarts and rebuilds them. */
 export class NeedsRebuildError extends RaftKvError {
   /** The message that is logged before the restart. */
-  readonly restartLogMessage: string;
+  readonly messageToLogBeforeRestart: string;
 
   constructor(cause: RaftKvError, summary: string = "a file is damaged: starting again to rebuild it") {
     super("corruption", cause.message, { cause });
-    this.restartLogMessage = summary;
+    this.messageToLogBeforeRestart = summary;
   }
 }
 
@@ -42,7 +42,7 @@ export class NeedsRebuildError extends RaftKvError {
  * The error that stops a member which runs on the files of an earlier incarnation. The member has since rejoined its
  * cluster with new files.
  */
-export class RetiredFilesError extends RaftKvError {
+export class EarlierIncarnationError extends RaftKvError {
   constructor(id: MemberId) {
     super(
       "failedPrecondition",
@@ -74,7 +74,7 @@ export async function findDamage(
   const isMarked = isMarkedDamaged(fs, files);
   const found = await tryRead(async () =>
     closeSegments(
-      (await readServerContent(fs, files, id, isMarked ? Infinity : 0, !isMarked, () => false)).segments,
+      (await loadServerFiles(fs, files, id, isMarked ? Infinity : 0, !isMarked, () => false)).segments,
     ),
   );
   if (found.kind === "intact" || found.kind === "unreadable") return null;
@@ -91,12 +91,12 @@ export async function findDamage(
  * Marks the files as belonging to an earlier incarnation of the member. The marker file is not synced, because the next
  * start can detect the outdated files again.
  */
-export function markRetired(fs: FileSystem, { directory }: ServerPaths): Promise<void> {
-  return fs.writeFile(`${directory}/${RETIRED_MARKER_FILE}`, new Uint8Array());
+export function markAsEarlierIncarnation(fs: FileSystem, { directory }: ServerPaths): Promise<void> {
+  return fs.writeFile(`${directory}/${EARLIER_INCARNATION_MARKER_FILE}`, new Uint8Array());
 }
 
-export function isMarkedRetired(fs: FileSystem, { directory }: ServerPaths): boolean {
-  return fs.exists(`${directory}/${RETIRED_MARKER_FILE}`);
+export function isMarkedAsEarlierIncarnation(fs: FileSystem, { directory }: ServerPaths): boolean {
+  return fs.exists(`${directory}/${EARLIER_INCARNATION_MARKER_FILE}`);
 }
 
 export function markDamaged(fs: FileSystem, { directory }: ServerPaths): Promise<void> {
@@ -151,7 +151,7 @@ export async function repairStateFileBitFlip(fs: FileSystem, files: ServerPaths)
  * bytes, or null.
  */
 function undoSingleBitFlip(bytes: Uint8Array): Uint8Array | null {
-  if (bytes.length > MAX_BIT_REPAIR_FILE_BYTES) return null;
+  if (bytes.length > MAX_BYTES_TO_SEARCH_FOR_BIT_FLIP) return null;
   const trial = Buffer.from(bytes);
   for (const [at, byte] of bytes.entries()) {
     for (let bit = 0; bit < 8; bit++) {

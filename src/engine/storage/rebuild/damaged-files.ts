@@ -14,7 +14,7 @@ import {
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { removeFile } from "../fs/removal.ts";
 
-const MAX_KEPT_COPIES = 3;
+const MAX_KEPT_DAMAGED_COPIES = 3;
 const MAX_DAMAGED_COPY_BYTES = 32 * 1024 * 1024;
 
 export interface DamagedFile {
@@ -33,7 +33,7 @@ export async function readDamagedFile(fs: FileSystem, path: string): Promise<Dam
 
 /** Resolves to how often the member was rebuilt. */
 export function countRebuilds(fs: FileSystem, { directory }: ServerPaths): Promise<number> {
-  return highestCopyNumber(fs, directory, "damaged");
+  return highestDamagedCopyNumber(fs, directory, "damaged");
 }
 
 /**
@@ -45,7 +45,7 @@ export async function saveDamagedCopy(
   { directory }: ServerPaths,
   file: DamagedFile,
 ): Promise<string> {
-  const path = await writeCopy(fs, directory, file, "damaged");
+  const path = await writeCopyOfDamagedFile(fs, directory, file, "damaged");
   await fs.syncDirectory(directory).catch(nullIfRaftKvError);
   return path;
 }
@@ -54,15 +54,17 @@ export async function saveDamagedCopy(
  * Saves a copy of a running member's damaged file, if possible. Not synced, because a failed sync would have to stop
  * the member.
  */
-export async function saveDamagedCopyUnsynced(
+export async function copyDamagedFileWithoutSync(
   fs: FileSystem,
   directory: string,
   path: string,
 ): Promise<void> {
-  await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfRaftKvError);
+  await writeCopyOfDamagedFile(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(
+    nullIfRaftKvError,
+  );
 }
 
-async function highestCopyNumber(
+async function highestDamagedCopyNumber(
   fs: FileSystem,
   directory: string,
   series: DamagedCopyPrefix,
@@ -71,15 +73,15 @@ async function highestCopyNumber(
   return Math.max(0, ...names.map((name) => damagedCopyNumber(name, series) ?? 0));
 }
 
-async function writeCopy(
+async function writeCopyOfDamagedFile(
   fs: FileSystem,
   directory: string,
   { name, bytes }: DamagedFile,
   series: DamagedCopyPrefix,
 ): Promise<string> {
-  const number = (await highestCopyNumber(fs, directory, series)) + 1;
+  const number = (await highestDamagedCopyNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {
-    if ((damagedCopyNumber(each, series) ?? number) <= number - MAX_KEPT_COPIES)
+    if ((damagedCopyNumber(each, series) ?? number) <= number - MAX_KEPT_DAMAGED_COPIES)
       await removeFile(fs, `${directory}/${each}`, "covered");
   }
   const path = `${directory}/${damagedCopyName(number, name, series)}`;

@@ -5,15 +5,15 @@
 import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isServerDataFile, type ServerPaths, STATE_COPY_FILE } from "../server-files.ts";
-import { decodeStateFileOrNull, isStateOlderThanItsCopy, type ServerState } from "../state-file.ts";
+import { decodeStateFileOrNull, isStateOlderThanItsCopy, type StateFileContent } from "../state-file.ts";
 
-/** The name by which the state file is requested from a `FileSource`. */
-export const STATE_FILE_ALIAS = "state";
+/** The name by which the state file is requested from a `FileChunkReader`. */
+export const STATE_FILE_NAME_IN_REQUESTS = "state";
 /**
  * The name of a virtual file. A member that starts from a copied directory serves its last log position to peers under
  * this name.
  */
-export const VIRTUAL_LOG_END_FILE = "copy-end";
+export const LAST_LOG_POSITION_PSEUDO_FILE = "copy-end";
 /** A chunk of this size takes two seconds on a 1 Mbit/s link. */
 const CHUNK_BYTES = 256 * 1024;
 
@@ -21,20 +21,20 @@ const CHUNK_BYTES = 256 * 1024;
  * Reads one chunk of a member's file, starting at `offset`. A short chunk marks the end of the file, and a missing file
  * reads as empty. Rejects with RaftKvError.
  */
-export type FileSource = (name: string, offset: number) => Promise<Uint8Array>;
+export type FileChunkReader = (name: string, offset: number) => Promise<Uint8Array>;
 
-export function localSource(fs: FileSystem, { stateFile, directory }: ServerPaths): FileSource {
+export function localFileChunkReader(fs: FileSystem, { stateFile, directory }: ServerPaths): FileChunkReader {
   return async (name, offset) => {
-    if (name !== STATE_FILE_ALIAS && name !== STATE_COPY_FILE && !isServerDataFile(name))
+    if (name !== STATE_FILE_NAME_IN_REQUESTS && name !== STATE_COPY_FILE && !isServerDataFile(name))
       throw new RaftKvError("invalidArgument", `${JSON.stringify(name)} is no file of a member`);
-    const file = await fs.openRead(name === STATE_FILE_ALIAS ? stateFile : `${directory}/${name}`);
+    const file = await fs.openRead(name === STATE_FILE_NAME_IN_REQUESTS ? stateFile : `${directory}/${name}`);
     return file === null ? new Uint8Array() : file.read(offset, CHUNK_BYTES).finally(() => file.close());
   };
 }
 
 /** Resolves to the first `maxBytes` of a file, or to as many as can be read. */
-export async function readAvailableBytes(
-  source: FileSource,
+export async function readFileAsFarAsPossible(
+  source: FileChunkReader,
   name: string,
   maxBytes = Infinity,
 ): Promise<Buffer> {
@@ -54,26 +54,29 @@ export async function readAvailableBytes(
  * Reads the state file and its copy, and resolves to whichever is newer. Resolves to null if neither is intact, or if
  * `source` fails.
  */
-export async function readLatestState(source: FileSource): Promise<ServerState | null> {
-  const readBoth = async (): Promise<ServerState | null> => {
-    const state = await readState(source, STATE_FILE_ALIAS);
-    const copy = await readState(source, STATE_COPY_FILE);
+export async function readNewestStateFile(source: FileChunkReader): Promise<StateFileContent | null> {
+  const readBoth = async (): Promise<StateFileContent | null> => {
+    const state = await readStateFileIfIntact(source, STATE_FILE_NAME_IN_REQUESTS);
+    const copy = await readStateFileIfIntact(source, STATE_COPY_FILE);
     return state === null || isStateOlderThanItsCopy(state, copy) ? copy : state;
   };
   return readBoth().catch(nullIfRaftKvError);
 }
 
 /** Reads the state file or its copy. Resolves to null if it is missing or damaged. */
-export async function readState(source: FileSource, name: string): Promise<ServerState | null> {
+export async function readStateFileIfIntact(
+  source: FileChunkReader,
+  name: string,
+): Promise<StateFileContent | null> {
   return decodeStateFileOrNull(name, await readWholeFile(source, name));
 }
 
-export async function readWholeFile(source: FileSource, name: string): Promise<Buffer> {
+export async function readWholeFile(source: FileChunkReader, name: string): Promise<Buffer> {
   return Buffer.concat(await Array.fromAsync(readSourceChunks(source, name)));
 }
 
 /** Yields a whole file in chunks. Errors of `source` are passed on. */
-export async function* readSourceChunks(source: FileSource, name: string): AsyncGenerator<Uint8Array> {
+export async function* readSourceChunks(source: FileChunkReader, name: string): AsyncGenerator<Uint8Array> {
   for (let offset = 0; ; offset += CHUNK_BYTES) {
     const chunk = await source(name, offset);
     yield chunk;

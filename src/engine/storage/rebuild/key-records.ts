@@ -3,7 +3,7 @@ import { readRecordHeader, RECORD_HEADER_BYTES, type KeyRecordHeader } from "../
 
 export interface SegmentKeyRecord extends ValueIdentity {
   /** Where the value begins in the values file. */
-  readonly offset: number;
+  readonly offsetInValuesFile: number;
 }
 
 /**
@@ -23,7 +23,7 @@ export async function* decodeKeyRecords(
       const end = at + RECORD_HEADER_BYTES + keyLength;
       if (end > bytes.length) break;
       const key = bytes.toString("latin1", at + RECORD_HEADER_BYTES, end);
-      records.push({ key, modRevision, valueLength, valueChecksum, offset });
+      records.push({ key, modRevision, valueLength, valueChecksum, offsetInValuesFile: offset });
       [at, offset] = [end, offset + valueLength];
     }
     rest = bytes.subarray(at);

@@ -2,7 +2,7 @@
  * The repairs that a stopped member makes without data from other members. Each resolves to whether it changed a file.
  * The caller must hold the lock of the member's directory.
  */
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import { hardStateAfterLostLogTail } from "../../raft/hard-state.ts";
 import { isLessUpToDate } from "../../raft/snapshot-position.ts";
@@ -13,8 +13,8 @@ import { EndMark } from "../log/end-mark.ts";
 import { tryRead } from "../read-outcome.ts";
 import {
   latestConfiguration,
-  readServerWithoutSegments,
-  type ServerContent,
+  loadServerFilesExceptSegments,
+  type LoadedServerFiles,
 } from "../recovery/server-recovery.ts";
 import { STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { encodeStateFile } from "../state-file.ts";
@@ -27,9 +27,9 @@ import type { MemberId } from "../../raft/entry.ts";
  */
 export async function restoreStateFile(fs: FileSystem, files: ServerPaths): Promise<boolean> {
   const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY_FILE}` };
-  const found = await tryRead(() => readServerWithoutSegments(fs, copy));
+  const found = await tryRead(() => loadServerFilesExceptSegments(fs, copy));
   if (found.kind !== "intact" || !isOnlyVoter(found.value) || found.value.log.lostTail !== null) return false;
-  const bytes = encodeStateFile(found.value.state);
+  const bytes = encodeStateFile(found.value.stateFileContent);
   if (
     !found.value.leftOvers.areSafeToDelete ||
     Buffer.from((await fs.readFile(files.stateFile)) ?? []).equals(bytes)
@@ -56,9 +56,9 @@ export async function truncateDamagedLogTail(
   files: ServerPaths,
   hasIntactPeer: boolean = false,
 ): Promise<boolean> {
-  const found = await tryRead(() => readServerWithoutSegments(fs, files));
+  const found = await tryRead(() => loadServerFilesExceptSegments(fs, files));
   if (found.kind !== "intact") return false;
-  const { state, log } = found.value;
+  const { stateFileContent, log } = found.value;
   if (log.lostTail?.canBeTruncated !== true) return false;
   const { lastAcknowledged } = log.lostTail;
   const isSmall = votersIn(found.value).length < 3;
@@ -67,10 +67,12 @@ export async function truncateDamagedLogTail(
     (lastAcknowledged === null || isLessUpToDate(log.lastPosition, lastAcknowledged))
   ) {
     if (lastAcknowledged === null || isSmall) return false;
-    const hardState = hardStateAfterLostLogTail(state.hardState, lastAcknowledged);
-    await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
+    const hardState = hardStateAfterLostLogTail(stateFileContent.hardState, lastAcknowledged);
+    await replaceFile(fs, files.stateFile, encodeStateFile({ ...stateFileContent, hardState }));
   }
-  const file = await fs.openAppend(`${files.directory}/${defined(state.log.at(-1), "a file can be cut")}`);
+  const file = await fs.openAppend(
+    `${files.directory}/${requireDefined(stateFileContent.log.at(-1), "a file can be cut")}`,
+  );
   await truncateOpenFile(file, log.entriesEndOffset, "noData")
     .then(() => file.sync())
     .finally(() => file.close());
@@ -79,19 +81,21 @@ export async function truncateDamagedLogTail(
   // (lost-state.ts).
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
-  await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.lastPosition)).close();
+  await (
+    await EndMark.open(fs, files.directory, stateFileContent.identity.clusterId, log.lastPosition)
+  ).close();
   return true;
 }
 
 function votersIn({
-  state: { identity },
+  stateFileContent: { identity },
   snapshot,
   log,
-}: Omit<ServerContent, "segments">): readonly MemberId[] {
+}: Omit<LoadedServerFiles, "segments">): readonly MemberId[] {
   return votersOf(latestConfiguration({ identity, snapshot, log }));
 }
 
-function isOnlyVoter(content: Omit<ServerContent, "segments">): boolean {
+function isOnlyVoter(content: Omit<LoadedServerFiles, "segments">): boolean {
   const voters = votersIn(content);
-  return voters.length === 1 && voters[0] === content.state.identity.serverId;
+  return voters.length === 1 && voters[0] === content.stateFileContent.identity.serverId;
 }

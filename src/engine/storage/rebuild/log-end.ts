@@ -1,21 +1,26 @@
 /** Finds the end of another member's log, even if that member's files are damaged. */
 import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { logFileName, STATE_COPY_FILE } from "../server-files.ts";
-import type { ServerState } from "../state-file.ts";
+import type { StateFileContent } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
-import { readState, STATE_FILE_ALIAS, readWholeFile, type FileSource } from "./file-source.ts";
+import {
+  readStateFileIfIntact,
+  STATE_FILE_NAME_IN_REQUESTS,
+  readWholeFile,
+  type FileChunkReader,
+} from "./file-source.ts";
 import { readFragment } from "./log-fragment.ts";
 
 /**
  * Resolves to the position of the last readable entry, or to null if neither the state file nor its copy is readable.
  * Rejects if `source` fails.
  */
-export async function readLogEnd(source: FileSource): Promise<LogPosition | null> {
+export async function readLogEnd(source: FileChunkReader): Promise<LogPosition | null> {
   let end: LogPosition | null = null;
   // Read both the state file and its copy, because either may be damaged or outdated.
-  for (const name of [STATE_FILE_ALIAS, STATE_COPY_FILE]) {
-    const state = await readState(source, name).catch(nullIfRaftKvError);
+  for (const name of [STATE_FILE_NAME_IN_REQUESTS, STATE_COPY_FILE]) {
+    const state = await readStateFileIfIntact(source, name).catch(nullIfRaftKvError);
     if (state !== null) end = laterPosition(end ?? LOG_ORIGIN, await lastPositionInFiles(source, state));
   }
   // The log may continue in newer files that neither the state file nor its copy lists.
@@ -28,8 +33,8 @@ export async function readLogEnd(source: FileSource): Promise<LogPosition | null
 }
 
 async function lastPositionInFiles(
-  source: FileSource,
-  { snapshot, log }: Pick<ServerState, "snapshot" | "log">,
+  source: FileChunkReader,
+  { snapshot, log }: Pick<StateFileContent, "snapshot" | "log">,
 ): Promise<LogPosition> {
   const header = snapshot === null ? null : firstRecordOf(await source(snapshot, 0));
   const { position = LOG_ORIGIN }: { position?: LogPosition } = JSON.parse(header ?? "{}");

@@ -18,14 +18,14 @@ import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
 
 /** The entries and terms that are known of one member's log. There may be gaps. */
-export interface KnownEntries {
+export interface SparseLog {
   readonly entries: Map<LogIndex, Entry>;
   /** The term of each entry. If the log file's header is intact, this includes the entry just before the file's first. */
   readonly terms: Map<LogIndex, Term>;
 }
 
 /** What is readable of one log file. */
-export interface LogFragment extends KnownEntries {
+export interface LogFragment extends SparseLog {
   readonly firstIndex: LogIndex;
   /** Whether the file has records whose indexes and terms cannot come from one log. */
   hasConflictingEntries: boolean;
@@ -91,7 +91,7 @@ function couldBeFromOneLog(positions: readonly LogPosition[]): boolean {
  * Removes misplaced entries from the fragments of one log, which must be in log order. A file is dropped entirely if it
  * mixes records of different logs. An entry is dropped if its index is at or after the start of the next file.
  */
-export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly KnownEntries[] {
+export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly SparseLog[] {
   return log.flatMap(({ entries, terms, hasConflictingEntries }, at) => {
     const end = log[at + 1]?.firstIndex ?? Infinity;
     const within = <Value>(all: Map<LogIndex, Value>): Map<LogIndex, Value> =>
@@ -108,8 +108,8 @@ export function hasIntactEnd({ terms, hasDamagedEnd, lastIndex }: LogFragment): 
 /** Reconstructs the log backwards from `lastIndex`, for as long as some member has an entry that provably belongs to it. */
 export function reconstructLogSuffix(
   lastIndex: LogIndex,
-  own: readonly KnownEntries[],
-  others: readonly KnownEntries[],
+  own: readonly SparseLog[],
+  others: readonly SparseLog[],
 ): LogSuffix {
   const [matching, all] = [new Set(own), [...own, ...others]];
   const entries: Entry[] = [];

@@ -3,16 +3,16 @@
  * (rule P21).
  */
 import type { Term } from "../../raft/entry.ts";
-import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
+import { hardStateAfterForgottenVotes } from "../../raft/hard-state.ts";
 import { isLessUpToDate } from "../../raft/snapshot-position.ts";
-import { recoveryCandidates } from "../copies/recovery-candidate.ts";
-import { adoptCandidate } from "../copies/copied-files.ts";
+import { recoverableFileSets } from "../copies/recovery-candidate.ts";
+import { adoptFileSet } from "../copies/copied-files.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readEndMark } from "../log/end-mark.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
 import { logFileName, type ServerPaths } from "../server-files.ts";
-import { encodeStateFile, readStateCopy } from "../state-file.ts";
+import { encodeStateFile, readCopyOfStateFile } from "../state-file.ts";
 import { hasDamagedStateFile } from "./damage.ts";
 
 /**
@@ -32,15 +32,15 @@ export async function replaceLostStateFile(
   highestTerm: Term,
 ): Promise<boolean> {
   const { directory, serverId } = files;
-  const copy = await readStateCopy(fs, directory);
+  const copy = await readCopyOfStateFile(fs, directory);
   if (copy === null || (await readEndMark(fs, directory, copy.identity.clusterId)) === null) return false;
   const synced = await readSyncedEnd(fs, directory, copy);
   if (synced === null) return false;
   const ownTerm = Math.max(copy.hardState.currentTerm, synced.term) + LOST_STATE_TERM_BUMP;
-  const hardState = hardStateAfterLostVotes(copy.hardState, Math.max(ownTerm, highestTerm), serverId);
-  for await (const found of recoveryCandidates(fs, directory, copy)) {
+  const hardState = hardStateAfterForgottenVotes(copy.hardState, Math.max(ownTerm, highestTerm), serverId);
+  for await (const found of recoverableFileSets(fs, directory, copy)) {
     const next = logFileName(found.lastPosition.index + 1);
-    const lacksFile = copy.log.some((name) => name >= next && !found.state.log.includes(name));
+    const lacksFile = copy.log.some((name) => name >= next && !found.stateFileContent.log.includes(name));
     if (
       isLessUpToDate(found.lastPosition, synced) ||
       found.hasHoleInLog ||
@@ -48,12 +48,12 @@ export async function replaceLostStateFile(
       lacksFile
     )
       continue;
-    await adoptCandidate(fs, files, found, hardState);
+    await adoptFileSet(fs, files, found, hardState);
     return true;
   }
   // The log or the checkpoint is damaged too. Restore only the state file. Leave the recorded end of the log
   // (end-mark.ts) unchanged, because the next repair needs it.
-  if (!synced.coversAllAcks || !(await hasDamagedStateFile(fs, files))) return false;
+  if (!synced.coversAllAckedEntries || !(await hasDamagedStateFile(fs, files))) return false;
   await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
   return true;
 }

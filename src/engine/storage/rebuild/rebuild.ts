@@ -21,7 +21,7 @@ import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
 import { LogRecordEncoder } from "../log/log-record.ts";
-import { versionRaisesAfterAppend, withVersionRaise } from "../raised-format.ts";
+import { clusterUpgradeIndexesAfterAppend, withClusterUpgradeAt } from "../raised-format.ts";
 import {
   isSegmentFile,
   logFileName,
@@ -30,19 +30,24 @@ import {
   snapshotName,
   segmentFileName,
   type ServerPaths,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   STATE_COPY_FILE,
 } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
-import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
+import { decodeStateFile, encodeStateFile, type StateFileContent } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
-import { localSource, readAvailableBytes, STATE_FILE_ALIAS, type FileSource } from "./file-source.ts";
+import {
+  localFileChunkReader,
+  readFileAsFarAsPossible,
+  STATE_FILE_NAME_IN_REQUESTS,
+  type FileChunkReader,
+} from "./file-source.ts";
 import {
   reconstructLogSuffix,
   readFragment,
   withoutMisplacedEntries,
-  type KnownEntries,
+  type SparseLog,
   type LogFragment,
   type LogSuffix,
 } from "./log-fragment.ts";
@@ -57,17 +62,17 @@ import { nullIfRaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../identity.ts";
 
 /** A member whose files can supply data for the rebuild. Its state file, or the copy of its state file, must be readable. */
-interface Donor {
-  readonly source: FileSource;
-  readonly state: ServerState;
+interface SourceMember {
+  readonly readChunk: FileChunkReader;
+  readonly stateFileContent: StateFileContent;
 }
 
 interface RebuildContext {
   readonly fs: FileSystem;
-  readonly files: ServerPaths;
-  readonly localMember: Donor;
+  readonly paths: ServerPaths;
+  readonly localMember: SourceMember;
   /** The members whose files can be read, beginning with this one. */
-  readonly donors: readonly Donor[];
+  readonly sourceMembers: readonly SourceMember[];
   /** Whether the rebuild may keep a damaged local values file when no member has an intact copy. */
   readonly allowsDamagedValues: boolean;
 }
@@ -80,15 +85,15 @@ export async function rebuildFiles(
   fs: FileSystem,
   files: ServerPaths,
   recoverable: RecoverableState,
-  others: readonly FileSource[],
+  others: readonly FileChunkReader[],
 ): Promise<boolean> {
   const { state, logFragments, snapshotPosition, syncedLogEnd } = recoverable;
   if (state === null) return false;
-  const own = { source: localSource(fs, files), state };
+  const own = { readChunk: localFileChunkReader(fs, files), stateFileContent: state };
   const found = await Promise.all(
     others.map((source) =>
-      openDonor(source, STATE_FILE_ALIAS, state)
-        .catch(() => openDonor(source, STATE_COPY_FILE, state))
+      openSourceMember(source, STATE_FILE_NAME_IN_REQUESTS, state)
+        .catch(() => openSourceMember(source, STATE_COPY_FILE, state))
         .catch(nullIfRaftKvError),
     ),
   );
@@ -99,8 +104,8 @@ export async function rebuildFiles(
   const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
   const anchors = [
-    ...positionAsFragment(snapshotPosition),
-    ...positionAsFragment(syncedLogEnd?.coversAllAcks === true ? syncedLogEnd : null),
+    ...positionAsSparseLog(snapshotPosition),
+    ...positionAsSparseLog(syncedLogEnd?.coversAllAckedEntries === true ? syncedLogEnd : null),
   ];
   const suffix = reconstructLogSuffix(
     lastIndex,
@@ -109,12 +114,21 @@ export async function rebuildFiles(
   );
   // If the member stopped because of a damaged value, keeping that value would stop it again. In that case, first try
   // to rebuild with intact values only.
-  const rebuild = { fs, files, localMember: own, donors, allowsDamagedValues: !isMarkedDamaged(fs, files) };
+  const rebuild = {
+    fs,
+    paths: files,
+    localMember: own,
+    sourceMembers: donors,
+    allowsDamagedValues: !isMarkedDamaged(fs, files),
+  };
   for (const donor of donors)
-    if (await rebuildFrom(rebuild, donor, await readDonorSnapshot(donor), suffix)) return true;
+    if (await rebuildFrom(rebuild, donor, await readSnapshotOfMember(donor), suffix)) return true;
   if (donors.length === 1) return false;
   const lenient = { ...rebuild, allowsDamagedValues: true };
-  if (!rebuild.allowsDamagedValues && (await rebuildFrom(lenient, own, await readDonorSnapshot(own), suffix)))
+  if (
+    !rebuild.allowsDamagedValues &&
+    (await rebuildFrom(lenient, own, await readSnapshotOfMember(own), suffix))
+  )
     return true;
   return rebuildFromRepairedSnapshot(lenient, suffix);
 }
@@ -126,9 +140,9 @@ export async function resetFilesForRejoin(
   identity: ServerIdentity,
   hardState: HardState,
 ): Promise<void> {
-  const raisedAt = withVersionRaise(identity.firstVersion ?? FIRST_CLUSTER_VERSION, 0);
+  const raisedAt = withClusterUpgradeAt(identity.firstVersion ?? FIRST_CLUSTER_VERSION, 0);
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
-  await removeFile(fs, `${files.directory}/${RETIRED_MARKER_FILE}`, "noData");
+  await removeFile(fs, `${files.directory}/${EARLIER_INCARNATION_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
   // Delete the copy of the old state file. If the member campaigned without success before it rejoined, that copy may
   // have a higher term than the new state file.
@@ -138,20 +152,29 @@ export async function resetFilesForRejoin(
   await setAside(fs, files, await unreferencedFiles(fs, files, state));
 }
 
-async function openDonor(source: FileSource, name: string, { identity }: ServerState): Promise<Donor | null> {
-  const state = decodeStateFile(name, await readAvailableBytes(source, name));
-  return state.identity.clusterId === identity.clusterId ? { source, state } : null;
+async function openSourceMember(
+  source: FileChunkReader,
+  name: string,
+  { identity }: StateFileContent,
+): Promise<SourceMember | null> {
+  const state = decodeStateFile(name, await readFileAsFarAsPossible(source, name));
+  return state.identity.clusterId === identity.clusterId
+    ? { readChunk: source, stateFileContent: state }
+    : null;
 }
 
 /**
  * Reads each of a donor's log files twice, and keeps the prefix on which both reads agree. Files are read in chunks,
  * and a running donor may replace entries between two chunks. A single read could therefore mix old and new entries.
  */
-async function readLogFragments({ source, state }: Donor): Promise<readonly LogFragment[]> {
+async function readLogFragments({
+  readChunk,
+  stateFileContent,
+}: SourceMember): Promise<readonly LogFragment[]> {
   const fragments: LogFragment[] = [];
-  for (const name of state.log) {
-    const first = await readAvailableBytes(source, name);
-    const second = await readAvailableBytes(source, name, first.length);
+  for (const name of stateFileContent.log) {
+    const first = await readFileAsFarAsPossible(readChunk, name);
+    const second = await readFileAsFarAsPossible(readChunk, name, first.length);
     const end = first.equals(second) ? first.length : first.findIndex((byte, at) => byte !== second[at]);
     fragments.push(readFragment(name, first.subarray(0, end)));
   }
@@ -162,30 +185,32 @@ async function readLogFragments({ source, state }: Donor): Promise<readonly LogF
  * Wraps a position as a log fragment without entries. The log's reconstruction can then use a term that is known only
  * from the snapshot or from the recorded end of the log.
  */
-function positionAsFragment(position: LogPosition | null): readonly KnownEntries[] {
+function positionAsSparseLog(position: LogPosition | null): readonly SparseLog[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
   return [{ entries: new Map(), terms }];
 }
 
-function donorSnapshotIndex({ state }: Donor): LogIndex | null {
-  return snapshotIndexOf(state.snapshot ?? "");
+function snapshotIndexOfMember({ stateFileContent }: SourceMember): LogIndex | null {
+  return snapshotIndexOf(stateFileContent.snapshot ?? "");
 }
 
-async function readDonorSnapshot({ source, state }: Donor): Promise<Buffer | null> {
-  return state.snapshot === null ? null : readAvailableBytes(source, state.snapshot);
+async function readSnapshotOfMember({ readChunk, stateFileContent }: SourceMember): Promise<Buffer | null> {
+  return stateFileContent.snapshot === null
+    ? null
+    : readFileAsFarAsPossible(readChunk, stateFileContent.snapshot);
 }
 
 /** Tries the rebuild with snapshots that are spliced together from damaged copies. */
 async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogSuffix): Promise<boolean> {
-  for (const donor of rebuild.donors) {
-    const bytes = await readDonorSnapshot(donor);
+  for (const donor of rebuild.sourceMembers) {
+    const bytes = await readSnapshotOfMember(donor);
     if (bytes === null || (await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfRaftKvError)) !== null)
       continue;
-    const alike = rebuild.donors.filter(
-      (each) => each !== donor && donorSnapshotIndex(each) === donorSnapshotIndex(donor),
+    const alike = rebuild.sourceMembers.filter(
+      (each) => each !== donor && snapshotIndexOfMember(each) === snapshotIndexOfMember(donor),
     );
-    const copies = (await Promise.all(alike.map(readDonorSnapshot))).filter((copy) => copy !== null);
+    const copies = (await Promise.all(alike.map(readSnapshotOfMember))).filter((copy) => copy !== null);
     // If the donor is `localMember`, `rebuildFrom` assumes that its snapshot and segments are already on this disk. A
     // repaired snapshot is not, so pass a clone of the donor. The clone is a different object, and is therefore treated
     // as a peer.
@@ -201,12 +226,12 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
  */
 async function rebuildFrom(
   rebuild: RebuildContext,
-  donor: Donor,
+  donor: SourceMember,
   bytes: Buffer | null,
   suffix: LogSuffix,
 ): Promise<boolean> {
-  const { fs, files, localMember } = rebuild;
-  const { identity } = localMember.state;
+  const { fs, paths, localMember } = rebuild;
+  const { identity } = localMember.stateFileContent;
   const content =
     bytes === null ? null : await loadSnapshot("", asSingleChunk(bytes)).catch(nullIfRaftKvError);
   if (bytes !== null && content?.clusterId !== identity.clusterId) return false;
@@ -215,24 +240,24 @@ async function rebuildFrom(
   if (entries === null) return false;
   const segments = content?.segmentList ? await fetchNeededSegments(rebuild, donor, content) : undefined;
   if (segments === null) return false;
-  let { snapshot } = localMember.state;
+  let { snapshot } = localMember.stateFileContent;
   if (donor !== localMember) {
     snapshot = bytes === null ? null : snapshotName(position.index, snapshot);
     if (bytes !== null && snapshot !== null) await writeAtomically(rebuild, snapshot, bytes);
   }
   const log = await writeLog(rebuild, position, entries);
   const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_CLUSTER_VERSION;
-  const raisedAt = versionRaisesAfterAppend(withVersionRaise(version, position.index), entries);
+  const raisedAt = clusterUpgradeIndexesAfterAppend(withClusterUpgradeAt(version, position.index), entries);
   // Adopt the term of the member that supplied the snapshot, if it is higher. The current term must not be below the
   // snapshot's term.
-  const { currentTerm } = donor.state.hardState;
-  const kept = localMember.state.hardState;
+  const { currentTerm } = donor.stateFileContent.hardState;
+  const kept = localMember.stateFileContent.hardState;
   const hardState = currentTerm > kept.currentTerm ? { ...kept, currentTerm, votedFor: null } : kept;
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
-  if (donor !== localMember) await beginSetAside(fs, files, state);
-  await replaceFile(fs, files.stateFile, encodeStateFile(state));
+  if (donor !== localMember) await beginSetAside(fs, paths, state);
+  await replaceFile(fs, paths.stateFile, encodeStateFile(state));
   // Rewrite the end mark, because the snapshot may have replaced the entry that the mark records as the log's last.
-  await (await EndMark.open(fs, files.directory, identity.clusterId, entries.at(-1) ?? position)).close();
+  await (await EndMark.open(fs, paths.directory, identity.clusterId, entries.at(-1) ?? position)).close();
   return true;
 }
 
@@ -256,13 +281,13 @@ function entriesAfter({ index, term }: LogPosition, suffix: LogSuffix): readonly
  */
 async function fetchNeededSegments(
   rebuild: RebuildContext,
-  donor: Donor,
+  donor: SourceMember,
   { segmentList }: SnapshotContent,
 ): Promise<readonly number[] | null> {
-  const { fs, files, localMember } = rebuild;
-  const names = (await fs.listDirectory(files.directory)) ?? [];
+  const { fs, paths, localMember } = rebuild;
+  const names = (await fs.listDirectory(paths.directory)) ?? [];
   const present = names.filter(isSegmentFile).map((name) => Number(name.replaceAll(/\D/g, "")));
-  const firstNew = Math.max(0, ...present, ...(localMember.state.segments ?? [])) + 1;
+  const firstNew = Math.max(0, ...present, ...(localMember.stateFileContent.segments ?? [])) + 1;
   const numbers: number[] = [];
   let isComplete = false;
   try {
@@ -272,15 +297,16 @@ async function fetchNeededSegments(
         if (!matchesSizeAndChecksum(await readSegmentFile(localMember, at, info, part), info[part]))
           damaged.push(part);
       const staysInPlace = donor === localMember || damaged.length === 0;
-      const number = (staysInPlace ? localMember.state.segments?.[at] : undefined) ?? firstNew + at;
+      const number =
+        (staysInPlace ? localMember.stateFileContent.segments?.[at] : undefined) ?? firstNew + at;
       numbers.push(number);
       // Sync the local files that are reused, because a peer's checkpoint may cover bytes that this member has never
       // synced.
       for (const part of number < firstNew ? SEGMENT_PARTS : [])
         if (!damaged.includes(part) && info[part].size > 0)
-          await fs.syncFile(`${files.directory}/${segmentFileName(number, part)}`);
+          await fs.syncFile(`${paths.directory}/${segmentFileName(number, part)}`);
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
-        const readers = rebuild.donors.map((each) => () => readSegmentFile(each, at, info, part));
+        const readers = rebuild.sourceMembers.map((each) => () => readSegmentFile(each, at, info, part));
         const bytes = await findOrMergeIntactCopy(info[part], readers);
         // No intact copy exists. A damaged local values file can still be kept, because the running member repairs
         // values one by one. A damaged file is never taken from a peer.
@@ -295,7 +321,7 @@ async function fetchNeededSegments(
   } finally {
     for (const number of isComplete ? [] : numbers.filter((each) => each >= firstNew))
       for (const part of SEGMENT_PARTS)
-        await removeFile(fs, `${files.directory}/${segmentFileName(number, part)}`, "neverUsed");
+        await removeFile(fs, `${paths.directory}/${segmentFileName(number, part)}`, "neverUsed");
   }
 }
 
@@ -304,15 +330,15 @@ async function fetchNeededSegments(
  * because members that have applied the same entries usually have the same segments in the same order.
  */
 async function readSegmentFile(
-  { source, state }: Donor,
+  { readChunk, stateFileContent }: SourceMember,
   at: number,
   info: SegmentInfo,
   part: SegmentPart,
 ): Promise<Buffer> {
-  const number = state.segments?.[at];
+  const number = stateFileContent.segments?.[at];
   return number === undefined
     ? Buffer.alloc(0)
-    : readAvailableBytes(source, segmentFileName(number, part), info[part].size);
+    : readFileAsFarAsPossible(readChunk, segmentFileName(number, part), info[part].size);
 }
 
 /** Writes the entries to one new log file. Resolves to the file names for the state file. */
@@ -324,17 +350,17 @@ async function writeLog(
   if (entries.length === 0) return [];
   const firstIndex: LogIndex = index + 1;
   const records = new LogRecordEncoder();
-  // The whole file is synced before it is used. `wasWrittenAfterSync` keeps recovery from mistaking later damage for a torn
+  // The whole file is synced before it is used. `wereEarlierRecordsSynced` keeps recovery from mistaking later damage for a torn
   // write.
-  for (const entry of entries) records.add({ entry, wasWrittenAfterSync: true });
-  const header = encodeLogFileHeader(rebuild.localMember.state.identity, firstIndex, term);
+  for (const entry of entries) records.add({ entry, wereEarlierRecordsSynced: true });
+  const header = encodeLogFileHeader(rebuild.localMember.stateFileContent.identity, firstIndex, term);
   await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));
   return [logFileName(firstIndex)];
 }
 
 /** Replaces a file atomically and durably, through a temporary name that is cleaned up at startup. */
 async function writeAtomically(
-  { fs, files: { directory } }: RebuildContext,
+  { fs, paths: { directory } }: RebuildContext,
   name: string,
   bytes: Buffer,
 ): Promise<void> {

@@ -16,12 +16,12 @@ import {
 } from "../server-files.ts";
 import {
   decodeStateFileOrNull,
-  type ServerState,
+  type StateFileContent,
   isStateOlderThanItsCopy,
-  readStateCopy,
+  readCopyOfStateFile,
 } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
-import { localSource, readAvailableBytes, type FileSource } from "./file-source.ts";
+import { localFileChunkReader, readFileAsFarAsPossible, type FileChunkReader } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
 import type { SyncedLogEnd } from "../log/end-mark.ts";
@@ -31,7 +31,7 @@ const MAX_HEADER_BYTES = 64 * 1024;
 
 export interface RecoverableState {
   /** The state file's content; null if it is lost or outdated. */
-  readonly state: ServerState | null;
+  readonly state: StateFileContent | null;
   /** The cluster id; null if no readable file has it. */
   readonly clusterId: string | null;
   /** The latest readable membership; empty if there is none. */
@@ -54,7 +54,7 @@ interface PartialFileHeader {
   readonly configuration?: Configuration;
 }
 
-interface FoundSnapshot extends PartialFileHeader {
+interface SnapshotSearchResult extends PartialFileHeader {
   /** The snapshot's file name; null if there is no snapshot. */
   readonly name: string | null;
 }
@@ -68,18 +68,18 @@ export async function readRecoverableState(
   files: ServerPaths,
   id: MemberId,
 ): Promise<RecoverableState> {
-  const source = localSource(fs, files);
+  const source = localFileChunkReader(fs, files);
   const state = decodeStateFileOrNull(
     files.stateFile,
     (await fs.readFile(files.stateFile)) ?? new Uint8Array(),
   );
-  const copy = await readStateCopy(fs, files.directory);
+  const copy = await readCopyOfStateFile(fs, files.directory);
   const { identity } = state ?? copy ?? {};
   if (identity !== undefined && identity.serverId !== id)
     throw unusableFileError(files.directory, `belongs to server ${identity.serverId}, not to server ${id}`);
   const synced = state === null ? null : await readSyncedEnd(fs, files.directory, state);
   const names = (await fs.listDirectory(files.directory)) ?? [];
-  const findNewest = (): Promise<FoundSnapshot> => newestSnapshot(source, names, identity?.clusterId);
+  const findNewest = (): Promise<SnapshotSearchResult> => newestSnapshot(source, names, identity?.clusterId);
   let snapshot = await (state === null ? findNewest() : readSnapshotHeader(source, state.snapshot));
   const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT_FILE}`)) ?? []);
   let clusterId = state?.identity.clusterId ?? snapshot.clusterId ?? identity?.clusterId;
@@ -87,7 +87,7 @@ export async function readRecoverableState(
   const later = logFilesFromIndex(snapshot.position?.index ?? 0, names);
   for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
-    // Read the file directly. `readAvailableBytes` hides read errors, so a partial read would be mistaken for the whole log.
+    // Read the file directly. `readFileAsFarAsPossible` hides read errors, so a partial read would be mistaken for the whole log.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
     clusterId ??= parseHeader(bytes).clusterId;
     // Skip a leftover log file from before --force-new-cluster.
@@ -161,15 +161,19 @@ export function lastIndexBeforeDamage({
   if (state === null) return null;
   const [last, snapshotIndex] = [logFragments.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
   const lastIndex = Math.max(snapshotIndex, ...logFragments.map((fragment) => fragment.lastIndex));
-  if (syncedLogEnd?.coversAllAcks === true && syncedLogEnd.index >= lastIndex) return syncedLogEnd.index;
+  if (syncedLogEnd?.coversAllAckedEntries === true && syncedLogEnd.index >= lastIndex)
+    return syncedLogEnd.index;
   if (syncedLogEnd !== null && syncedLogEnd.index > lastIndex) return null;
   return last === undefined || (hasIntactEnd(last) && last.lastIndex === lastIndex) ? lastIndex : null;
 }
 
-async function readSnapshotHeader(source: FileSource, name: string | null): Promise<FoundSnapshot> {
+async function readSnapshotHeader(
+  source: FileChunkReader,
+  name: string | null,
+): Promise<SnapshotSearchResult> {
   return name === null
     ? { name }
-    : { ...parseHeader(await readAvailableBytes(source, name, MAX_HEADER_BYTES)), name };
+    : { ...parseHeader(await readFileAsFarAsPossible(source, name, MAX_HEADER_BYTES)), name };
 }
 
 /**
@@ -178,17 +182,19 @@ async function readSnapshotHeader(source: FileSource, name: string | null): Prom
  * snapshots (retention/retention-rule.ts), and --force-new-cluster may have left a snapshot with another cluster id.
  */
 async function newestSnapshot(
-  source: FileSource,
+  source: FileChunkReader,
   names: readonly string[],
   clusterId: string | undefined,
-): Promise<FoundSnapshot> {
+): Promise<SnapshotSearchResult> {
   const lastLog = names.findLast(isLogFile);
   for (const name of snapshotNamesNewestFirst(names)) {
     const found = await readSnapshotHeader(source, name);
     if (found.clusterId === undefined) continue;
     if (found.clusterId === clusterId) return found;
     const logged =
-      lastLog === undefined ? {} : parseHeader(await readAvailableBytes(source, lastLog, MAX_HEADER_BYTES));
+      lastLog === undefined
+        ? {}
+        : parseHeader(await readFileAsFarAsPossible(source, lastLog, MAX_HEADER_BYTES));
     const expected = logged.clusterId ?? clusterId;
     if (expected === undefined || found.clusterId === expected) return found;
   }
@@ -200,7 +206,7 @@ async function newestSnapshot(
  * outdated.
  */
 function isStateFileOutdated(
-  { hardState: { currentTerm }, snapshot, log }: ServerState,
+  { hardState: { currentTerm }, snapshot, log }: StateFileContent,
   names: readonly string[],
   fragments: ReadonlyMap<string, LogFragment>,
 ): boolean {

@@ -11,7 +11,7 @@ const MAX_DIFF_RANGES = 6;
 const DIFF_MERGE_DISTANCE_BYTES = 8;
 
 /** A byte range in which two copies differ. */
-interface DiffRange {
+interface DifferingByteRange {
   readonly start: number;
   end: number;
 }
@@ -48,7 +48,12 @@ export async function findOrMergeIntactCopy(
  * Returns whether the differing byte at `at` belongs to the preceding range. It does if it is close to the range, or if
  * one copy has only zeros in between, as in a lost block.
  */
-function extendsRange({ end }: DiffRange, at: number, base: Buffer, other: Buffer): boolean {
+function belongsToPrecedingRange(
+  { end }: DifferingByteRange,
+  at: number,
+  base: Buffer,
+  other: Buffer,
+): boolean {
   if (at < end + DIFF_MERGE_DISTANCE_BYTES) return true;
   return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));
 }
@@ -61,11 +66,11 @@ function repairZeroedBytes(base: Buffer, other: Buffer, sum: SizeAndChecksum): B
 }
 
 function mergeDamagedCopies(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
-  const ranges: DiffRange[] = [];
+  const ranges: DifferingByteRange[] = [];
   for (let at = 0; at < other.length; at++) {
     if (base[at] === other[at]) continue;
     const last = ranges.at(-1);
-    if (last !== undefined && extendsRange(last, at, base, other)) last.end = at + 1;
+    if (last !== undefined && belongsToPrecedingRange(last, at, base, other)) last.end = at + 1;
     else if (ranges.push({ start: at, end: at + 1 }) > MAX_DIFF_RANGES) return null;
   }
   const combined = Buffer.from(base);

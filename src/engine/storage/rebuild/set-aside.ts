@@ -18,15 +18,15 @@ import { COMMIT_HINT_FILE } from "../log/commit-files.ts";
 import {
   END_MARK_FILE,
   serverPaths,
-  setAsideDirectoryName,
+  nameOfSetAsideDirectory,
   parseSetAsideNumber,
   STATE_COPY_FILE,
   type ServerPaths,
 } from "../server-files.ts";
-import { encodeStateFile, type ServerState } from "../state-file.ts";
+import { encodeStateFile, type StateFileContent } from "../state-file.ts";
 
 const NEXT_STATE_FILE = "next-state";
-const GARBAGE_ONLY_MARKER_FILE = "collected";
+const GARBAGE_COLLECTED_MARKER_FILE = "collected";
 
 /** Resolves to the directories of set-aside files, the oldest first. */
 export async function listSetAsideDirectories(
@@ -36,14 +36,18 @@ export async function listSetAsideDirectories(
   const numbers = ((await fs.listDirectory(files.directory)) ?? []).flatMap(
     (name) => parseSetAsideNumber(name) ?? [],
   );
-  return numbers.toSorted((a, b) => a - b).map((number) => pathsOfSetAside(files, number));
+  return numbers.toSorted((a, b) => a - b).map((number) => pathsInSetAsideDirectory(files, number));
 }
 
 /**
  * Creates the set-aside directory, with copies of the current and the next state file. The caller then replaces the
  * state file, and calls `setAside`.
  */
-export async function beginSetAside(fs: FileSystem, files: ServerPaths, next: ServerState): Promise<void> {
+export async function beginSetAside(
+  fs: FileSystem,
+  files: ServerPaths,
+  next: StateFileContent,
+): Promise<void> {
   const aside = await ensureSetAsideDirectory(fs, files);
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
     [nextStatePath(aside), encodeStateFile(next)],
@@ -66,7 +70,7 @@ export async function beginSetAside(fs: FileSystem, files: ServerPaths, next: Se
 export async function hasUnfinishedSetAside(
   fs: FileSystem,
   files: ServerPaths,
-  state: ServerState,
+  state: StateFileContent,
 ): Promise<boolean> {
   const newest = (await listSetAsideDirectories(fs, files)).at(-1);
   const next = newest === undefined ? null : await fs.readFile(nextStatePath(newest));
@@ -88,7 +92,7 @@ export async function setAside(fs: FileSystem, files: ServerPaths, names: readon
  * Sets aside garbage-collected files, and marks their directory as holding only such files. They are redundant if the
  * checkpoint is intact.
  */
-export async function setAsideGarbageFiles(
+export async function setAsideGarbageCollectedFiles(
   fs: FileSystem,
   files: ServerPaths,
   names: readonly string[],
@@ -97,12 +101,12 @@ export async function setAsideGarbageFiles(
   await setAside(fs, files, names);
   const created = (await listSetAsideDirectories(fs, files))[before.length];
   if (created !== undefined)
-    await fs.writeFile(`${created.directory}/${GARBAGE_ONLY_MARKER_FILE}`, new Uint8Array());
+    await fs.writeFile(`${created.directory}/${GARBAGE_COLLECTED_MARKER_FILE}`, new Uint8Array());
 }
 
 /** Returns whether a set-aside directory holds only garbage-collected files. */
-export function hasOnlyGarbageFiles(fs: FileSystem, aside: ServerPaths): boolean {
-  return fs.exists(`${aside.directory}/${GARBAGE_ONLY_MARKER_FILE}`);
+export function hasOnlyGarbageCollectedFiles(fs: FileSystem, aside: ServerPaths): boolean {
+  return fs.exists(`${aside.directory}/${GARBAGE_COLLECTED_MARKER_FILE}`);
 }
 
 /**
@@ -115,7 +119,7 @@ export async function recordLostLogTail(fs: FileSystem, files: ServerPaths): Pro
 }
 
 /** Returns whether a set-aside directory records that the log has lost synced entries. */
-export function hasLostLogTailRecord(fs: FileSystem, aside: ServerPaths): boolean {
+export function hasEvidenceOfLostLogTail(fs: FileSystem, aside: ServerPaths): boolean {
   return fs.exists(`${aside.directory}/${END_MARK_FILE}`);
 }
 
@@ -140,18 +144,18 @@ async function ensureSetAsideDirectory(
   files: ServerPaths,
   names: readonly string[] = [],
 ): Promise<ServerPaths> {
-  const newest = (await listSetAsideDirectories(fs, files)).at(-1) ?? pathsOfSetAside(files, 0);
+  const newest = (await listSetAsideDirectories(fs, files)).at(-1) ?? pathsInSetAsideDirectory(files, 0);
   const isOpen =
     fs.exists(nextStatePath(newest)) && !names.some((name) => fs.exists(`${newest.directory}/${name}`));
   const aside = isOpen
     ? newest
-    : pathsOfSetAside(files, (parseSetAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
+    : pathsInSetAsideDirectory(files, (parseSetAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
   await makeDirectoryDurably(fs, aside.directory);
   return aside;
 }
 
-function pathsOfSetAside({ directory, serverId }: ServerPaths, number: number): ServerPaths {
-  return serverPaths(`${directory}/${setAsideDirectoryName(number)}`, serverId);
+function pathsInSetAsideDirectory({ directory, serverId }: ServerPaths, number: number): ServerPaths {
+  return serverPaths(`${directory}/${nameOfSetAsideDirectory(number)}`, serverId);
 }
 
 function nextStatePath({ stateDir }: ServerPaths): string {

@@ -7,39 +7,39 @@ import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import { isIntactCopy, type ValueIdentity, type CopyLookupResult } from "../../kv/damaged-values.ts";
+import { isIntactCopy, type ValueIdentity, type IntactCopyLookupResult } from "../../kv/damaged-values.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, RECORD_TERMINATOR } from "../log/log-record.ts";
 import { isLogFile, isSegmentFile, type ServerPaths } from "../server-files.ts";
-import { readSourceChunks, localSource, type FileSource } from "./file-source.ts";
+import { readSourceChunks, localFileChunkReader, type FileChunkReader } from "./file-source.ts";
 import { decodeKeyRecords } from "./key-records.ts";
 import { LostValueSearch } from "./anchor-search.ts";
 import { listSetAsideDirectories } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** Limits for the cache of search results. An evicted value is searched for again. */
-const MAX_CACHED_COPY_BYTES = 16 * 1024 * 1024;
+const MAX_TOTAL_BYTES_OF_CACHED_VALUES = 16 * 1024 * 1024;
 const MAX_CACHED_MISSES = 1_000_000;
 
 /** The values to search for, by key. */
 type WantedValues = ReadonlyMap<ByteString, readonly ValueIdentity[]>;
 
 interface KeysFile {
-  readonly source: FileSource;
+  readonly readChunk: FileChunkReader;
   readonly name: string;
 }
 
-export class SpareCopyFinder {
+export class IntactValueFinder {
   readonly #fs: FileSystem;
   readonly #paths: ServerPaths;
   readonly #searchesCurrentSegments: boolean;
   readonly #foundCopies = new Map<string, Uint8Array>();
-  #cachedMisses = new Set<string>();
+  #idsOfValuesNotFound = new Set<string>();
   /**
    * For each values file, the anchors (neighbours of a wanted value) that were searched for in vain. A repeated search
    * skips them.
    */
-  readonly #anchorsNotFoundByFile = new Map<string, Set<string>>();
+  readonly #neighboursNotFoundByFile = new Map<string, Set<string>>();
   readonly #queuedLookups = new Map<string, ValueIdentity>();
   #isSearching = false;
 
@@ -57,7 +57,7 @@ export class SpareCopyFinder {
    * Returns the cached search result: a copy of the value, or "none". If nothing is cached, starts a background search
    * and returns "unknown".
    */
-  getCachedOrStartSearch(name: ValueIdentity): CopyLookupResult {
+  getCachedOrStartSearch(name: ValueIdentity): IntactCopyLookupResult {
     const id = cacheKey(name);
     const known = this.#cachedResult(id);
     if (known !== null) return known;
@@ -67,7 +67,7 @@ export class SpareCopyFinder {
   }
 
   /** Like `getCachedOrStartSearch`, but waits for the search. "unknown" then means that a file cannot be read. */
-  async find(name: ValueIdentity): Promise<CopyLookupResult> {
+  async find(name: ValueIdentity): Promise<IntactCopyLookupResult> {
     this.#queuedLookups.set(cacheKey(name), name);
     if (this.#cachedResult(cacheKey(name)) === null) await this.#runQueuedLookups();
     return this.#cachedResult(cacheKey(name)) ?? "unknown";
@@ -78,40 +78,43 @@ export class SpareCopyFinder {
    * files that may help to locate them.
    */
   clearCachedMisses(): void {
-    this.#cachedMisses = new Set();
-    this.#anchorsNotFoundByFile.clear();
+    this.#idsOfValuesNotFound = new Set();
+    this.#neighboursNotFoundByFile.clear();
   }
 
-  #cachedResult(id: string): CopyLookupResult | null {
-    return this.#foundCopies.get(id) ?? (this.#cachedMisses.has(id) ? "none" : null);
+  #cachedResult(id: string): IntactCopyLookupResult | null {
+    return this.#foundCopies.get(id) ?? (this.#idsOfValuesNotFound.has(id) ? "none" : null);
   }
 
   async #runQueuedLookups(): Promise<void> {
     this.#isSearching = true;
     const aside = await listSetAsideDirectories(this.#fs, this.#paths).catch(nullIfRaftKvError);
     const names = [...this.#queuedLookups]
-      .filter(([id]) => !this.#foundCopies.has(id) && !this.#cachedMisses.has(id))
+      .filter(([id]) => !this.#foundCopies.has(id) && !this.#idsOfValuesNotFound.has(id))
       .map(([, name]) => name);
     this.#queuedLookups.clear();
-    if (this.#foundCopies.values().reduce((sum, { length }) => sum + length, 0) > MAX_CACHED_COPY_BYTES)
+    if (
+      this.#foundCopies.values().reduce((sum, { length }) => sum + length, 0) >
+      MAX_TOTAL_BYTES_OF_CACHED_VALUES
+    )
       this.#foundCopies.clear();
-    if (this.#cachedMisses.size > MAX_CACHED_MISSES) this.#cachedMisses.clear();
+    if (this.#idsOfValuesNotFound.size > MAX_CACHED_MISSES) this.#idsOfValuesNotFound.clear();
     // Keep a reference to the current set of misses. If `clearCachedMisses` replaces the set during this search, the
     // search's outdated misses go into the old set, and are discarded with it.
-    const absent = this.#cachedMisses;
+    const absent = this.#idsOfValuesNotFound;
     const hasReadAll =
       aside !== null &&
-      (await this.#search(
+      (await this.#trySearchAllFiles(
         aside,
         Map.groupBy(names, ({ key }) => key),
       ));
     for (const id of hasReadAll ? names.map(cacheKey) : []) if (!this.#foundCopies.has(id)) absent.add(id);
-    if (hasReadAll) this.#anchorsNotFoundByFile.clear();
+    if (hasReadAll) this.#neighboursNotFoundByFile.clear();
     this.#isSearching = false;
   }
 
   /** Searches the log and the set-aside files for the wanted values. Resolves to whether every file was readable. */
-  async #search(aside: readonly ServerPaths[], wanted: WantedValues): Promise<boolean> {
+  async #trySearchAllFiles(aside: readonly ServerPaths[], wanted: WantedValues): Promise<boolean> {
     const places = [this.#paths, ...aside];
     const withSegments = this.#searchesCurrentSegments ? places : aside;
     let hasReadAll = true;
@@ -123,7 +126,7 @@ export class SpareCopyFinder {
     /** The paths of the values files whose keys file is missing, damaged or incomplete. */
     const unindexed: string[] = [];
     for (const place of places) {
-      const source = localSource(this.#fs, place);
+      const source = localFileChunkReader(this.#fs, place);
       const names = (await this.#fs.listDirectory(place.directory).catch(failed)) ?? [];
       // Search the newest log files first. Client reads wait for this search, and those files are the most likely to
       // have a live value.
@@ -131,10 +134,10 @@ export class SpareCopyFinder {
         if (this.#valuesNotYetFound(wanted).length > 0)
           await this.#searchLog(source, name, wanted).catch(failed);
       for (const name of names.filter(isSegmentFile)) {
-        if (name.endsWith(".keys")) keysFiles.unshift({ source, name });
+        if (name.endsWith(".keys")) keysFiles.unshift({ readChunk: source, name });
         else if (withSegments.includes(place)) {
           const path = `${place.directory}/${name}`;
-          const keys = { source, name: keysFileNameFor(path) };
+          const keys = { readChunk: source, name: keysFileNameFor(path) };
           if ((await this.#searchSegment(keys, path, wanted).catch(failed)) !== true) unindexed.push(path);
         }
       }
@@ -144,7 +147,7 @@ export class SpareCopyFinder {
     for (const path of unindexed)
       for (const keys of keysFiles.filter(({ name }) => name === keysFileNameFor(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);
-    await this.#searchByAnchors(keysFiles, unindexed, wanted, failed);
+    await this.#searchByNeighbouringValues(keysFiles, unindexed, wanted, failed);
     return hasReadAll;
   }
 
@@ -155,7 +158,7 @@ export class SpareCopyFinder {
     const byWrite = Map.groupBy(this.#valuesNotYetFound(wanted), revisionAndChecksumKey);
     let size = 0;
     try {
-      for await (const records of decodeKeyRecords(readSourceChunks(keys.source, keys.name))) {
+      for await (const records of decodeKeyRecords(readSourceChunks(keys.readChunk, keys.name))) {
         for (const record of records) {
           size += record.valueLength;
           for (const name of [
@@ -164,10 +167,10 @@ export class SpareCopyFinder {
           ])
             if (
               nearlyMatchesValue(record, name) &&
-              record.offset <= file.size &&
+              record.offsetInValuesFile <= file.size &&
               !this.#foundCopies.has(cacheKey(name))
             )
-              this.#keepIfMatching(name, await file.read(record.offset, name.valueLength));
+              this.#cacheValueIfIntact(name, await file.read(record.offsetInValuesFile, name.valueLength));
         }
       }
       return size === file.size;
@@ -176,7 +179,7 @@ export class SpareCopyFinder {
     }
   }
 
-  async #searchByAnchors(
+  async #searchByNeighbouringValues(
     keysFiles: readonly KeysFile[],
     valuesPaths: readonly string[],
     wanted: WantedValues,
@@ -185,19 +188,22 @@ export class SpareCopyFinder {
     const missing = this.#valuesNotYetFound(wanted);
     if (missing.length === 0 || valuesPaths.length === 0) return;
     const search = new LostValueSearch(missing);
-    for (const { source, name } of keysFiles)
-      await search.collectAnchors(readSourceChunks(source, name)).catch(failed);
+    for (const { readChunk, name } of keysFiles)
+      await search.collectNeighboursFromKeysFile(readSourceChunks(readChunk, name)).catch(failed);
     for (const path of valuesPaths) {
       const file = await this.#fs.openRead(path).catch(failed);
       if (file !== null)
         await search
-          .searchValues(file, this.#anchorsNotFoundByFile.getOrInsert(`${file.size} ${path}`, new Set()))
+          .searchInValuesFile(
+            file,
+            this.#neighboursNotFoundByFile.getOrInsert(`${file.size} ${path}`, new Set()),
+          )
           .finally(() => file.close())
           .catch(failed);
     }
     for (const name of missing) {
-      const bytes = search.foundCopyOf(name);
-      if (bytes !== null) this.#keepIfMatching(name, bytes);
+      const bytes = search.getFoundValue(name);
+      if (bytes !== null) this.#cacheValueIfIntact(name, bytes);
     }
   }
 
@@ -205,7 +211,7 @@ export class SpareCopyFinder {
     return [...wanted.values()].flat().filter((name) => !this.#foundCopies.has(cacheKey(name)));
   }
 
-  async #searchLog(source: FileSource, fileName: string, wanted: WantedValues): Promise<void> {
+  async #searchLog(source: FileChunkReader, fileName: string, wanted: WantedValues): Promise<void> {
     let rest: Buffer | null = null;
     for await (const chunk of readSourceChunks(source, fileName)) {
       const bytes: Buffer = Buffer.concat(rest === null ? [chunk] : [rest, chunk]);
@@ -216,13 +222,13 @@ export class SpareCopyFinder {
           ? possiblePuts(decodeCommand(payload.command))
           : [])
           for (const name of wanted.get(key) ?? [])
-            this.#keepIfMatching(name, Buffer.from(byteStringOf(value ?? ""), "latin1"));
+            this.#cacheValueIfIntact(name, Buffer.from(byteStringOf(value ?? ""), "latin1"));
       }
       rest = bytes.subarray(start);
     }
   }
 
-  #keepIfMatching(name: ValueIdentity, bytes: Uint8Array): void {
+  #cacheValueIfIntact(name: ValueIdentity, bytes: Uint8Array): void {
     if (isIntactCopy(name, bytes)) this.#foundCopies.set(cacheKey(name), bytes);
   }
 }

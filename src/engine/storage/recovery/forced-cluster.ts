@@ -13,9 +13,9 @@
 import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
 import { MIN_VERSION_FOR_SEGMENTS } from "../../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
-import { memberOf, type Configuration } from "../../raft/configuration.ts";
+import { findMemberById, type Configuration } from "../../raft/configuration.ts";
 import type { Member, MemberId } from "../../raft/entry.ts";
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
@@ -28,9 +28,9 @@ import {
   snapshotName,
   type ServerPaths,
   DIVERGED_MARKER_FILE,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
   STATE_COPY_FILE,
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DAMAGE_MARKER_FILE,
 } from "../server-files.ts";
 import { requireServerFilesExist } from "./server-recovery.ts";
@@ -38,11 +38,11 @@ import { takeLock } from "../server-storage.ts";
 import type { SnapshotHeader } from "../snapshot/snapshot-file.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile, writeStateCopy } from "../state-file.ts";
-import { applyWholeLog, readStoppedServer, type StoppedServer } from "./stopped-server.ts";
+import { applyWholeLog, readStoppedServer, type StoppedServerData } from "./stopped-server.ts";
 import { saveUsers } from "../users-file.ts";
 import { ValueFiles } from "../values/value-files.ts";
-import { idsAfterForcedCluster } from "../member-ids.ts";
-import { withVersionRaise } from "../raised-format.ts";
+import { etcdIdsAfterForceNewCluster } from "../member-ids.ts";
+import { withClusterUpgradeAt } from "../raised-format.ts";
 import { repairStateFileBitFlip } from "../rebuild/damage.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
 import { clearLeftoverFiles, unreferencedFiles } from "./left-overs.ts";
@@ -59,13 +59,13 @@ export interface FormerCluster {
 }
 
 export interface ForceNewClusterOptions {
-  readonly clusterId: string;
+  readonly newClusterId: string;
   /** The amount added to the revision (--bump-revision). Unless it is 0, all earlier revisions are compacted. */
   readonly revisionBump: number;
   /** The server's address in the new cluster. By default it keeps its former address. */
   readonly address?: string;
   /** Called before any file is changed. It rejects to abort the operation. */
-  readonly checkBeforeRewrite: (former: FormerCluster) => Promise<void>;
+  readonly checkBeforeChangingFiles: (former: FormerCluster) => Promise<void>;
 }
 
 export interface ForceNewClusterResult {
@@ -77,7 +77,7 @@ export interface ForceNewClusterResult {
   /** Why the state file was not used; null if it was. */
   readonly stateFileDamage: string | null;
   /** One message for each transaction that was skipped during log replay, because it depends on a value that is lost. */
-  readonly skippedTransactions: readonly string[];
+  readonly skippedTransactionMessages: readonly string[];
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
   readonly keyCount: number;
@@ -87,7 +87,7 @@ export interface ForceNewClusterResult {
 }
 
 /**
- * Performs --force-new-cluster on a stopped server's files. Rejects if `forcing.checkBeforeRewrite` rejects, and can
+ * Performs --force-new-cluster on a stopped server's files. Rejects if `forcing.checkBeforeChangingFiles` rejects, and can
  * fail in the same ways as `openServerStorage`. Also rejects with RaftKvError "diskFull", or with "invalidArgument" if
  * `forcing.revisionBump` is too large.
  */
@@ -116,47 +116,47 @@ export async function forceNewClusterOnDisk(
 
 async function rewriteAsNewCluster(
   fs: FileSystem,
-  server: StoppedServer,
+  server: StoppedServerData,
   valueFiles: ValueFiles,
-  { clusterId, revisionBump, address, checkBeforeRewrite }: ForceNewClusterOptions,
+  { newClusterId, revisionBump, address, checkBeforeChangingFiles }: ForceNewClusterOptions,
 ): Promise<ForceNewClusterResult> {
-  const { files, lastPosition, lostLogTailMessage, stateFileDamage, configurations } = server;
+  const { paths, lastPosition, lostLogTailMessage, stateFileDamage, configurationsNewestFirst } = server;
   const { serverId, formerClusters = [] } = server.identity;
   const own = ownMember(server);
   const members = [{ id: serverId, address: address ?? own.address, voter: true }];
-  const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
+  const others = (configurationsNewestFirst[0] ?? []).filter(({ id }) => id !== serverId);
   const former = {
     clusterId: server.identity.clusterId,
     localMember: own,
     otherMembers: others,
     lastEntry: lastPosition,
   };
-  await checkBeforeRewrite(former);
+  await checkBeforeChangingFiles(former);
   // Clear leftover files first, because the new segments may need the same file names.
-  await clearLeftoverFiles(fs, files, server.leftOvers);
+  await clearLeftoverFiles(fs, paths, server.leftOvers);
   for (const mark of [
-    RETIRED_MARKER_FILE,
+    EARLIER_INCARNATION_MARKER_FILE,
     DIVERGED_MARKER_FILE,
-    LISTED_BY_OTHER_CLUSTER_FILE,
+    ADDRESS_CONFLICT_MARKER_FILE,
     DAMAGE_MARKER_FILE,
   ])
-    await removeFile(fs, `${files.directory}/${mark}`, "noData");
-  const { state: old, skippedTransactions } = await applyWholeLog(fs, server, (segments) =>
-    valueFiles.spill(segments),
+    await removeFile(fs, `${paths.directory}/${mark}`, "noData");
+  const { state: old, skippedTransactionMessages } = await applyWholeLog(fs, server, (segments) =>
+    valueFiles.writeBufferedSegmentData(segments),
   );
-  const state = stateForNewCluster(old, serverId, clusterId, revisionBump);
+  const state = stateForNewCluster(old, serverId, newClusterId, revisionBump);
   // The checkpoint's index is one past the end of the log, as if a new leader had appended a no-op. Its file name
   // therefore differs from the old checkpoint's even if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
   const { version } = state.clusterInfo;
-  const header = { clusterId, position, configuration: members, version };
-  const named = await writeCheckpoint(fs, files, valueFiles, header, state);
+  const header = { clusterId: newClusterId, position, configuration: members, version };
+  const named = await writeCheckpoint(fs, paths, valueFiles, header, state);
   const identity = {
-    clusterId,
+    clusterId: newClusterId,
     serverId,
     members,
     formerClusters: [...formerClusters, former.clusterId],
-    ...idsAfterForcedCluster(server.identity, serverId),
+    ...etcdIdsAfterForceNewCluster(server.identity, serverId),
   };
   const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
   const content = {
@@ -164,19 +164,19 @@ async function rewriteAsNewCluster(
     hardState,
     ...named,
     log: [],
-    raisedAt: withVersionRaise(version, position.index),
+    raisedAt: withClusterUpgradeAt(version, position.index),
   };
   const areCovered =
     lostLogTailMessage === null && server.segments.every(({ segment }) => segment.damage === null);
-  if (!areCovered) await beginSetAside(fs, files, content);
-  await replaceFile(fs, files.stateFile, encodeStateFile(content));
-  if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
-  await writeStateCopy(fs, files.directory, content);
-  await clearLeftoverFiles(fs, files, {
-    names: await unreferencedFiles(fs, files, content),
+  if (!areCovered) await beginSetAside(fs, paths, content);
+  await replaceFile(fs, paths.stateFile, encodeStateFile(content));
+  if (!state.auth.hasNeverChanged) await saveUsers(fs, paths.stateDir, identity, state.auth);
+  await writeStateCopy(fs, paths.directory, content);
+  await clearLeftoverFiles(fs, paths, {
+    names: await unreferencedFiles(fs, paths, content),
     areSafeToDelete: areCovered,
   });
-  await fs.syncDirectory(files.directory);
+  await fs.syncDirectory(paths.directory);
   const { keyCount: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;
   return {
@@ -184,7 +184,7 @@ async function rewriteAsNewCluster(
     lastPosition,
     lostLogTailMessage,
     stateFileDamage,
-    skippedTransactions,
+    skippedTransactionMessages,
     wasCatchingUp,
     keyCount: keys,
     revision,
@@ -196,12 +196,14 @@ async function rewriteAsNewCluster(
  * Returns this server's entry in the latest membership that includes it. That is an older membership if the server was
  * removed.
  */
-function ownMember({ files, identity: { serverId }, configurations }: StoppedServer): Member {
-  const own = configurations.map((members) => memberOf(members, serverId)).find((found) => found !== null);
+function ownMember({ paths, identity: { serverId }, configurationsNewestFirst }: StoppedServerData): Member {
+  const own = configurationsNewestFirst
+    .map((members) => findMemberById(members, serverId))
+    .find((found) => found !== null);
   if (own !== undefined) return own;
   const how = 'use another member, or save what it has with "raftkv snapshot save --data-dir"';
   throw unusableFileError(
-    files.stateFile,
+    paths.stateFile,
     `server ${serverId} has not yet received the entry that adds it: ${how}`,
   );
 }
@@ -213,7 +215,7 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
     const why = `the revision is ${store.revision}, and the sum must be at most ${MAX_BUMPED_REVISION}`;
     throw new RaftKvError("invalidArgument", `--bump-revision ${bump} is too large: ${why}`);
   }
-  if (bump > 0) store.restoreRevisions(revision, revision);
+  if (bump > 0) store.setRevisionsAfterLoad(revision, revision);
   // Keep the attributes of the lost members, so that their ids count as used and are not given to new members.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
@@ -250,7 +252,10 @@ async function writeCheckpoint(
   const writer = await SnapshotFileWriter.create(fs, `${directory}/${snapshot}`, header);
   const frozen = freezeState(state);
   try {
-    await valueFiles.makeDurable(defined(frozen.segments, "a forced cluster has checkpoints"), segments);
+    await valueFiles.makeDurable(
+      requireDefined(frozen.segments, "a forced cluster has checkpoints"),
+      segments,
+    );
     for (const section of frozen.sections()) await writer.append(section);
     await writer.finish();
     await fs.syncDirectory(directory);

@@ -5,14 +5,14 @@
 import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
-import { recoveryCandidates } from "../copies/recovery-candidate.ts";
+import { recoverableFileSets } from "../copies/recovery-candidate.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
 import { withoutAdvice } from "../refusal.ts";
 import { logFileName, snapshotIndexOf, snapshotNamesNewestFirst } from "../server-files.ts";
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
-import { isStateOlderThanItsCopy, readStateCopy, type ServerState } from "../state-file.ts";
+import { isStateOlderThanItsCopy, readCopyOfStateFile, type StateFileContent } from "../state-file.ts";
 import { readRequiredFile } from "./log-recovery.ts";
 
 export interface LatestReadableState {
@@ -20,7 +20,7 @@ export interface LatestReadableState {
    * The state file's content, changed to list the chosen files. Later log files stay listed even if they are
    * unreadable, so that loading the log reports the lost entries.
    */
-  readonly state: ServerState;
+  readonly stateFileContent: StateFileContent;
   /**
    * The reason why the snapshot that the state file lists cannot be loaded, if that snapshot is newer than the chosen
    * files. Otherwise null.
@@ -28,8 +28,8 @@ export interface LatestReadableState {
   readonly snapshotDamage: string | null;
 }
 
-interface ReadableFileSet {
-  readonly state: ServerState;
+interface StateFileAndLogEnd {
+  readonly stateFileContent: StateFileContent;
   readonly lastPosition: LogPosition;
 }
 
@@ -40,18 +40,18 @@ interface ReadableFileSet {
 export async function chooseLatestReadableFiles(
   fs: FileSystem,
   directory: string,
-  saved: ServerState,
+  saved: StateFileContent,
 ): Promise<LatestReadableState> {
-  const stateFiles = stateFilesNewestFirst(saved, await readStateCopy(fs, directory));
+  const stateFiles = stateFilesNewestFirst(saved, await readCopyOfStateFile(fs, directory));
   const [named = saved] = stateFiles;
-  let best: ReadableFileSet | null = null;
+  let best: StateFileAndLogEnd | null = null;
   for await (const each of readableFileSets(fs, directory, named, stateFiles))
     if (isLessUpToDate(best?.lastPosition ?? LOG_ORIGIN, each.lastPosition)) best = each;
-  if (best === null) return { state: named, snapshotDamage: null };
-  const { state, lastPosition } = best;
+  if (best === null) return { stateFileContent: named, snapshotDamage: null };
+  const { stateFileContent, lastPosition } = best;
   const later = named.log.filter((name) => name > logFileName(lastPosition.index));
   return {
-    state: { ...state, log: [...new Set([...state.log, ...later])] },
+    stateFileContent: { ...stateFileContent, log: [...new Set([...stateFileContent.log, ...later])] },
     snapshotDamage:
       snapshotIndexIn(named) > lastPosition.index
         ? await describeUnloadableSnapshot(fs, directory, named)
@@ -62,14 +62,17 @@ export async function chooseLatestReadableFiles(
 async function describeUnloadableSnapshot(
   fs: FileSystem,
   directory: string,
-  state: ServerState,
+  state: StateFileContent,
 ): Promise<string> {
   const outcome = await verifiedSnapshotPosition(fs, directory, state).catch(raftKvErrorOrRethrow);
   const cause = outcome instanceof RaftKvError ? ` (${withoutAdvice(outcome.message)})` : "";
   return `${directory}/${state.snapshot}: it cannot be loaded${cause}`;
 }
 
-function stateFilesNewestFirst(saved: ServerState, copy: ServerState | null): readonly ServerState[] {
+function stateFilesNewestFirst(
+  saved: StateFileContent,
+  copy: StateFileContent | null,
+): readonly StateFileContent[] {
   if (copy?.identity.serverId !== saved.identity.serverId || isStateOlderThanItsCopy(copy, saved))
     return [saved];
   const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
@@ -82,20 +85,21 @@ function stateFilesNewestFirst(saved: ServerState, copy: ServerState | null): re
 async function* readableFileSets(
   fs: FileSystem,
   directory: string,
-  named: ServerState,
-  stateFiles: readonly ServerState[],
-): AsyncGenerator<ReadableFileSet> {
+  named: StateFileContent,
+  stateFiles: readonly StateFileContent[],
+): AsyncGenerator<StateFileAndLogEnd> {
   for (const state of stateFiles) {
     const base = await verifiedSnapshotPosition(fs, directory, state).catch(nullIfRaftKvError);
-    if (base !== null) yield { state, lastPosition: await lastReadableEntry(fs, directory, state, base) };
+    if (base !== null)
+      yield { stateFileContent: state, lastPosition: await lastReadableEntry(fs, directory, state, base) };
   }
   try {
     const [newest] = snapshotNamesNewestFirst((await fs.listDirectory(directory)) ?? []);
-    for await (const found of recoveryCandidates(fs, directory, named, { stopsAtDamage: true })) {
+    for await (const found of recoverableFileSets(fs, directory, named, { stopsAtDamage: true })) {
       yield found;
       // Stop after the newest snapshot. An older one cannot recover more entries, and would load a long log into
       // memory.
-      if (found.state.snapshot === newest) return;
+      if (found.stateFileContent.snapshot === newest) return;
     }
   } catch (error) {
     // End the search at a file that is unreadable or belongs to another member or cluster.
@@ -107,7 +111,7 @@ async function* readableFileSets(
 async function verifiedSnapshotPosition(
   fs: FileSystem,
   directory: string,
-  { snapshot, segments = [] }: ServerState,
+  { snapshot, segments = [] }: StateFileContent,
 ): Promise<LogPosition> {
   if (snapshot === null) return LOG_ORIGIN;
   const content = await readSnapshotFile(fs, `${directory}/${snapshot}`);
@@ -118,7 +122,7 @@ async function verifiedSnapshotPosition(
 async function lastReadableEntry(
   fs: FileSystem,
   directory: string,
-  state: ServerState,
+  state: StateFileContent,
   base: LogPosition,
 ): Promise<LogPosition> {
   let last = base;
@@ -130,7 +134,7 @@ async function lastReadableEntry(
 export async function scanLog(
   fs: FileSystem,
   directory: string,
-  { log, identity }: ServerState,
+  { log, identity }: StateFileContent,
   index: LogIndex,
   onEntry: (entry: Entry) => void,
 ): Promise<void> {
@@ -147,6 +151,6 @@ export async function scanLog(
   }
 }
 
-function snapshotIndexIn({ snapshot }: ServerState): number {
+function snapshotIndexIn({ snapshot }: StateFileContent): number {
   return snapshotIndexOf(snapshot ?? "") ?? 0;
 }

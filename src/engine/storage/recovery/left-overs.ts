@@ -8,7 +8,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { CLEAN_STOP_FILE } from "../log/commit-files.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
-import { hasUnfinishedSetAside, setAside, setAsideGarbageFiles } from "../rebuild/set-aside.ts";
+import { hasUnfinishedSetAside, setAside, setAsideGarbageCollectedFiles } from "../rebuild/set-aside.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
 import { corruptFileError, unusableFileError } from "../refusal.ts";
 import {
@@ -20,7 +20,7 @@ import {
   segmentFileName,
   type ServerPaths,
 } from "../server-files.ts";
-import type { ServerState } from "../state-file.ts";
+import type { StateFileContent } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { readRequiredFile, type RecoveredLog } from "./log-recovery.ts";
 import { removeFile } from "../fs/removal.ts";
@@ -48,7 +48,7 @@ export interface LeftoverFiles {
 export async function unreferencedFiles(
   fs: FileSystem,
   { directory }: ServerPaths,
-  { snapshot, log, segments = [] }: ServerState,
+  { snapshot, log, segments = [] }: StateFileContent,
 ): Promise<readonly string[]> {
   const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => segmentFileName(number, part)));
   const named = new Set([snapshot, ...log, ...values, CLEAN_STOP_FILE]);
@@ -64,7 +64,7 @@ export async function unreferencedFiles(
 export async function findLeftoverFiles(
   fs: FileSystem,
   files: ServerPaths,
-  state: ServerState,
+  state: StateFileContent,
   { base, lastPosition, lostTail }: RecoveredLog,
 ): Promise<LeftoverFiles> {
   const names = await unreferencedFiles(fs, files, state);
@@ -129,7 +129,7 @@ export async function clearLeftoverFiles(
   // killed after it replaced the state file, but before it synced the directory.
   await fs.syncDirectory(files.stateDir);
   if (!areSafeToDelete) return setAside(fs, files, names);
-  if (collected.length > 0) await setAsideGarbageFiles(fs, files, collected);
+  if (collected.length > 0) await setAsideGarbageCollectedFiles(fs, files, collected);
   for (const name of names.filter((each) => !collected.includes(each)))
     await removeFile(fs, `${files.directory}/${name}`, "covered");
 }
@@ -138,7 +138,11 @@ export async function clearLeftoverFiles(
  * Resolves to true if a log or snapshot file belongs to this cluster, and to false if it belongs to the cluster from
  * before a --force-new-cluster. Rejects if it is from an unrelated cluster or another server.
  */
-async function isOfThisCluster(fs: FileSystem, path: string, { identity }: ServerState): Promise<boolean> {
+async function isOfThisCluster(
+  fs: FileSystem,
+  path: string,
+  { identity }: StateFileContent,
+): Promise<boolean> {
   const file = await fs.openRead(path);
   const start = file === null ? null : await file.read(0, MAX_HEADER_BYTES).finally(() => file.close());
   const { clusterId = identity.clusterId, serverId = identity.serverId } = JSON.parse(
@@ -161,7 +165,7 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
 async function throwIfUnlistedFileExtendsLog(
   fs: FileSystem,
   { stateFile, directory }: ServerPaths,
-  { hardState }: ServerState,
+  { hardState }: StateFileContent,
   name: string,
   lastIndex: LogIndex,
 ): Promise<void> {

@@ -6,13 +6,13 @@ import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
 import { mayStopAbstaining } from "../../raft/hard-state.ts";
 import { isLessUpToDate, type LogPosition } from "../../raft/snapshot-position.ts";
-import { TermRuns } from "../../raft/term-runs.ts";
+import { TermsByLogIndex } from "../../raft/term-runs.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
 import type { LogContent } from "../log/disk-log.ts";
 import { readEndMark, type SyncedLogEnd } from "../log/end-mark.ts";
 import { readIntactPart, readLogFile, type LogFileContent, type LogFile } from "../log/log-file.ts";
-import { scanIntactFile } from "../log/log-reading.ts";
+import { readLogFileIfIntact } from "../log/log-reading.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
 import {
   corruptFileError,
@@ -23,7 +23,7 @@ import {
   LOST_LOG_TAIL_ADVICE,
 } from "../refusal.ts";
 import { logFileName, type ServerPaths } from "../server-files.ts";
-import type { ServerState } from "../state-file.ts";
+import type { StateFileContent } from "../state-file.ts";
 
 /** Damage that begins after the last readable entry of a log. */
 export interface LostLogTail {
@@ -39,7 +39,7 @@ export interface LostLogTail {
 export interface RecoveredLog extends LogContent {
   /** The entries that the caller's filter has selected. */
   readonly entries: readonly Entry[];
-  readonly terms: TermRuns;
+  readonly terms: TermsByLogIndex;
   /** The last readable entry. */
   readonly lastPosition: LogPosition;
   readonly lostTail: LostLogTail | null;
@@ -61,7 +61,7 @@ export function lostLogTailError({ path, description }: LostLogTail): RaftKvErro
 /** Selects the entries to keep in memory while the log is read. The other entries are still verified. */
 export type EntryFilter = (entry: Entry) => boolean;
 
-export const ALL_ENTRIES: EntryFilter = () => true;
+export const KEEP_ALL_ENTRIES: EntryFilter = () => true;
 
 /**
  * Reads and verifies all log files. Damage at the very end of the log is reported in `lostTail`. Rejects with
@@ -71,7 +71,7 @@ export const ALL_ENTRIES: EntryFilter = () => true;
 export async function recoverLog(
   fs: FileSystem,
   { directory, stateFile }: ServerPaths,
-  state: ServerState,
+  state: StateFileContent,
   snapshot: LogPosition,
   keeps: EntryFilter,
 ): Promise<RecoveredLog> {
@@ -84,10 +84,10 @@ export async function recoverLog(
   const contents: LogFileContent[] = [];
   for (const each of state.log.slice(0, -1).map((earlier) => `${directory}/${earlier}`))
     contents.push(
-      (await scanIntactFile(fs, each, state.identity, keeps)) ??
+      (await readLogFileIfIntact(fs, each, state.identity, keeps)) ??
         readLogFile(each, await readRequiredFile(fs, each), state.identity),
     );
-  const tail = name === undefined ? null : await readLastFile(fs, directory, name, state, keeps);
+  const tail = name === undefined ? null : await readLastLogFile(fs, directory, name, state, keeps);
   if (tail?.content) contents.push(tail.content);
   const log = joinLogFiles(directory, state, contents, snapshot, keeps);
 
@@ -104,7 +104,7 @@ export async function recoverLog(
   // A synced position that is behind the log's last entry does not show what was acknowledged. An older release, which
   // does not update that position, may have acknowledged the later entries.
   const acknowledged =
-    synced?.coversAllAcks === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
+    synced?.coversAllAckedEntries === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
   const lostEnd: LostLogTail = {
     path: pathOfFileError(error) ?? path,
     description: `${withoutAdvice(error.message)}${lack}`,
@@ -121,24 +121,24 @@ export async function recoverLog(
 export async function readSyncedEnd(
   fs: FileSystem,
   directory: string,
-  { identity: { clusterId } }: Pick<ServerState, "identity">,
+  { identity: { clusterId } }: Pick<StateFileContent, "identity">,
 ): Promise<SyncedLogEnd | null> {
   const hint = await readCommitHint(fs, directory, clusterId);
   const mark = await readEndMark(fs, directory, clusterId);
   return hint === null || (mark !== null && !isLessUpToDate(mark, hint))
     ? mark
-    : { ...hint, coversAllAcks: false };
+    : { ...hint, coversAllAckedEntries: false };
 }
 
-async function readLastFile(
+async function readLastLogFile(
   fs: FileSystem,
   directory: string,
   name: string,
-  { identity }: ServerState,
+  { identity }: StateFileContent,
   keeps: EntryFilter,
 ): Promise<LastLogFile> {
   const path = `${directory}/${name}`;
-  const intact = await scanIntactFile(fs, path, identity, keeps);
+  const intact = await readLogFileIfIntact(fs, path, identity, keeps);
   if (intact !== null) return { content: intact, damage: null, hasEntriesAfterDamage: false };
   let bytes: Buffer = Buffer.alloc(0);
   try {
@@ -160,14 +160,14 @@ async function readLastFile(
 /** Joins the log files into one log. Throws RaftKvError "corruption" unless they are contiguous. */
 function joinLogFiles(
   directory: string,
-  { hardState, log: names }: ServerState,
+  { hardState, log: names }: StateFileContent,
   contents: readonly LogFileContent[],
   snapshot: LogPosition,
   keeps: EntryFilter,
 ): Omit<RecoveredLog, "lostTail"> {
   const logFiles: LogFile[] = [];
   const entries: Entry[] = [];
-  const terms = new TermRuns(contents[0]?.terms.base ?? snapshot);
+  const terms = new TermsByLogIndex(contents[0]?.terms.base ?? snapshot);
   let last = terms.base;
   for (const [at, logFile] of contents.entries()) {
     const name = names[at] ?? "";

@@ -1,7 +1,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { SavedLog } from "../../raft/persistent-state.ts";
-import { TermRuns } from "../../raft/term-runs.ts";
+import { TermsByLogIndex } from "../../raft/term-runs.ts";
 import type { DiskLog } from "../log/disk-log.ts";
 import type { RecoveredLog } from "./log-recovery.ts";
 
@@ -23,7 +23,7 @@ export async function loadRecentEntries(
   const wanted = Math.min(
     commitIndex + 1,
     lastPosition.index,
-    log.firstIndexWithinBytes(lastPosition.index, windowBytes),
+    log.oldestIndexWithinBytesOf(lastPosition.index, windowBytes),
   );
   const start = Math.max(base.index + 1, wanted);
   const entries: Entry[] = [];
@@ -39,7 +39,7 @@ export async function loadRecentEntries(
     for (const entry of read.entries) entries.push(entry);
   }
   if (start === base.index + 1) return { base, entries };
-  const terms = new TermRuns(base);
+  const terms = new TermsByLogIndex(base);
   terms.extend(found.terms);
   terms.removeFrom(start);
   return {

@@ -3,20 +3,20 @@
  * asked (rule B5).
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import type { DamagedValue } from "../../kv/damaged-values.ts";
+import type { DamagedValueError } from "../../kv/damaged-values.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import type { Entry } from "../../raft/entry.ts";
-import type { SpareCopyFinder } from "../rebuild/spare-copies.ts";
+import type { IntactValueFinder } from "../rebuild/spare-copies.ts";
 
 /**
  * Applies the next entry as a running member would, but never waits for a peer to repair a value. Normally resolves to
  * null. If a transaction compares a lost value with less-than or greater-than, it is skipped, and the result is a
- * message that says so. Rejects with DamagedValue if a file that may have the value cannot be read.
+ * message that says so. Rejects with DamagedValueError if a file that may have the value cannot be read.
  */
 export async function applyOffline(
   machine: KvStateMachine,
   { index, payload }: Entry,
-  spares: SpareCopyFinder,
+  spares: IntactValueFinder,
   spillValues: () => Promise<void>,
 ): Promise<string | null> {
   if (payload.kind !== "command") {
@@ -31,13 +31,13 @@ export async function applyOffline(
       // On a standby, a single entry can build a whole new store. Write its values to disk along the way, because they
       // may not fit into memory.
       if (machine.storeBeingLoaded !== null) await spillValues();
-      const { blockingDamagedValue } = machine;
-      if (blockingDamagedValue === null) continue;
-      if (blockingDamagedValue.isLossAccepted) {
+      const { damagedValueBlockingApply } = machine;
+      if (damagedValueBlockingApply === null) continue;
+      if (damagedValueBlockingApply.mayApplyLogWithoutRepair) {
         machine.skipBlockedEntry();
-        return `the transaction in entry ${index} compares ${blockingDamagedValue.valueDescription}, which is lost`;
+        return `the transaction in entry ${index} compares ${damagedValueBlockingApply.valueDescription}, which is lost`;
       }
-      await repairOrMarkLost(machine, blockingDamagedValue, spares);
+      await repairOrMarkLost(machine, damagedValueBlockingApply, spares);
     }
     return null;
   } finally {
@@ -47,15 +47,15 @@ export async function applyOffline(
 
 async function repairOrMarkLost(
   machine: KvStateMachine,
-  damaged: DamagedValue,
-  spares: SpareCopyFinder,
+  damaged: DamagedValueError,
+  spares: IntactValueFinder,
 ): Promise<void> {
   const { segments } = machine.store;
-  const remains = segments.readUnverified(damaged.versionId);
+  const remains = segments.readUnverifiedValue(damaged.versionId);
   const spare = await spares.find(damaged.identity);
   for (const bytes of [remains, spare]) if (bytes instanceof Uint8Array) segments.repairValue(damaged, bytes);
-  if (damaged.isRepairOver) return;
+  if (damaged.isRepairedOrCompacted) return;
   if (remains === null || spare === "unknown") throw damaged;
-  damaged.copySearchState = "lost";
-  damaged.isLossAccepted = true;
+  damaged.intactCopySearchState = "lost";
+  damaged.mayApplyLogWithoutRepair = true;
 }

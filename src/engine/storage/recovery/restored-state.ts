@@ -1,11 +1,11 @@
 /** Derives the initial state of a restored cluster from its backup. All restore methods share this code. */
 import { createHmac } from "node:crypto";
-import { AuthState, PLACEHOLDER_TOKEN_KEY } from "../../kv/auth/auth-state.ts";
+import { AuthState, DUMMY_TOKEN_SIGNING_KEY } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
 import {
-  MIN_VERSION_FOR_LONG_MEMBER_IDS,
+  MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
   MIN_VERSION_FOR_SEGMENTS,
-  MIN_VERSION_FOR_BACKWARD_STAMPS,
+  MIN_VERSION_FOR_NONMONOTONIC_TIME,
   MIN_VERSION_FOR_LINEAGE,
 } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
@@ -43,9 +43,9 @@ export function restoredInitialState(
   const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
   const version = Math.max(
     firstVersion,
-    isNew ? MIN_VERSION_FOR_LONG_MEMBER_IDS : MIN_VERSION_FOR_SEGMENTS,
+    isNew ? MIN_VERSION_FOR_64_BIT_MEMBER_IDS : MIN_VERSION_FOR_SEGMENTS,
     state.lineage?.checksum ? MIN_VERSION_FOR_LINEAGE : 0,
-    state.store.stamps.lastBackwardJump === null ? 0 : MIN_VERSION_FOR_BACKWARD_STAMPS,
+    state.store.stamps.lastBackwardJump === null ? 0 : MIN_VERSION_FOR_NONMONOTONIC_TIME,
   );
   const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {
@@ -60,7 +60,7 @@ export function restoredInitialState(
  * match a different password.
  */
 export function withDerivedTokenKey(auth: AuthState, clusterId: string): AuthState {
-  if (auth.tokenKey === null || auth.tokenKey === PLACEHOLDER_TOKEN_KEY) return auth;
+  if (auth.tokenKey === null || auth.tokenKey === DUMMY_TOKEN_SIGNING_KEY) return auth;
   const { revision, users, roles } = auth;
   const tokenKey = createHmac("sha256", auth.tokenKey).update(`cluster ${clusterId}`).digest("base64url");
   return new AuthState({ revision, tokenKey, users, roles });

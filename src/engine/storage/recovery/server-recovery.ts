@@ -1,6 +1,6 @@
 /** Reads the files of a server and decides whether it can start with them. Changes nothing. */
 import type { MemberId } from "../../raft/entry.ts";
-import { configurationsOf } from "../../raft/persistent-state.ts";
+import { configurationEntriesOf } from "../../raft/persistent-state.ts";
 import { LOG_ORIGIN } from "../../raft/snapshot-position.ts";
 import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -13,12 +13,17 @@ import {
 } from "../refusal.ts";
 import { isServerDataFile, type ServerPaths } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
-import { decodeStateFile, type ServerState, isStateOlderThanItsCopy, readStateCopy } from "../state-file.ts";
+import {
+  decodeStateFile,
+  type StateFileContent,
+  isStateOlderThanItsCopy,
+  readCopyOfStateFile,
+} from "../state-file.ts";
 import type { SnapshotContent, RecoveredStorage } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import {
-  ALL_ENTRIES,
+  KEEP_ALL_ENTRIES,
   lostLogTailError,
   recoverLog,
   readRequiredFile,
@@ -38,67 +43,69 @@ import type { Configuration } from "../../raft/configuration.ts";
 const MAX_STARTUP_VERIFY_BYTES = 64 * 1024 * 1024;
 
 /** Everything that a server's files hold. */
-export interface ServerContent {
-  readonly state: ServerState;
+export interface LoadedServerFiles {
+  readonly stateFileContent: StateFileContent;
   readonly snapshot: SnapshotContent | null;
   /** The checkpoint's open segments, which the caller must close. */
   readonly segments: readonly OpenSegment[];
   readonly log: RecoveredLog;
   readonly leftOvers: LeftoverFiles;
   /** Log messages that describe the changes which startup makes to the files. */
-  readonly repairMessages: readonly string[];
+  readonly descriptionsOfRepairs: readonly string[];
 }
 
 /**
  * Reads the state file, and every file that it names. Rejects with RaftKvError "corruption" or "failedPrecondition" if
  * the server must not start with them; the table in server-storage.ts lists the reasons.
  */
-export async function readServerContent(
+export async function loadServerFiles(
   fs: FileSystem,
   files: ServerPaths,
   serverId: MemberId,
   verifiedBytes: number = MAX_STARTUP_VERIFY_BYTES,
   repairsValues = false,
-  keeps: EntryFilter = ALL_ENTRIES,
-): Promise<ServerContent> {
-  const content = await readServerWithoutSegments(fs, { ...files, serverId }, undefined, keeps);
+  keeps: EntryFilter = KEEP_ALL_ENTRIES,
+): Promise<LoadedServerFiles> {
+  const content = await loadServerFilesExceptSegments(fs, { ...files, serverId }, undefined, keeps);
   if (content.log.lostTail !== null) throw lostLogTailError(content.log.lostTail);
   return loadServerSegments(fs, files, content, verifiedBytes, repairsValues);
 }
 
-/** Loads the segments, and adds them to the result of `readServerWithoutSegments`. Rejects with RaftKvError "corruption" or "io". */
+/** Loads the segments, and adds them to the result of `loadServerFilesExceptSegments`. Rejects with RaftKvError "corruption" or "io". */
 export async function loadServerSegments(
   fs: FileSystem,
   files: ServerPaths,
-  content: Omit<ServerContent, "segments">,
+  content: Omit<LoadedServerFiles, "segments">,
   verifiedBytes: number = MAX_STARTUP_VERIFY_BYTES,
   repairsValues: boolean = false,
-): Promise<ServerContent> {
-  const { snapshot, state } = content;
+): Promise<LoadedServerFiles> {
+  const { snapshot, stateFileContent } = content;
   if (snapshot === null) return { ...content, segments: [] };
-  const numbers = state.segments ?? [];
+  const numbers = stateFileContent.segments ?? [];
   const { directory } = files;
   const segments = await loadCheckpoint(fs, directory, snapshot, numbers, verifiedBytes, repairsValues, true);
   if (segments.every(({ segment }) => segment.damage === null)) return { ...content, segments };
   const leftOvers = withOldLogFilesSetAside(content.leftOvers);
-  const repairs = [...new Set([...content.repairMessages, ...describeLeftoverFiles(files, leftOvers)])];
-  return { ...content, segments, leftOvers, repairMessages: repairs };
+  const repairs = [
+    ...new Set([...content.descriptionsOfRepairs, ...describeLeftoverFiles(files, leftOvers)]),
+  ];
+  return { ...content, segments, leftOvers, descriptionsOfRepairs: repairs };
 }
 
 /**
- * Reads all of a server's files except the segments. Rejects like `readServerContent`, but tolerates missing entries at the
+ * Reads all of a server's files except the segments. Rejects like `loadServerFiles`, but tolerates missing entries at the
  * end of the log. `revise` can change the state file's list of files before they are read.
  */
-export async function readServerWithoutSegments(
+export async function loadServerFilesExceptSegments(
   fs: FileSystem,
   files: ServerPaths,
-  revise?: (state: ServerState) => Promise<ServerState>,
-  keeps: EntryFilter = ALL_ENTRIES,
-): Promise<Omit<ServerContent, "segments">> {
+  revise?: (state: StateFileContent) => Promise<StateFileContent>,
+  keeps: EntryFilter = KEEP_ALL_ENTRIES,
+): Promise<Omit<LoadedServerFiles, "segments">> {
   const { serverId } = files;
   await requireServerFilesExist(fs, files, serverId);
   throwIfMarkedCorrupt(fs, files, serverId);
-  const copy = await readStateCopy(fs, files.directory);
+  const copy = await readCopyOfStateFile(fs, files.directory);
   const saved = await readState(fs, files, serverId);
   const state = revise === undefined ? saved : await revise(saved);
   const snapshot = await readSnapshot(fs, files, state);
@@ -111,7 +118,7 @@ export async function readServerWithoutSegments(
     const path = `${files.directory}/${state.log.at(-1)}`;
     repairs.push(`${path}: byte ${log.entriesEndOffset}: cut off a torn write of ${log.tornBytes} bytes`);
   }
-  return { state, snapshot, log, leftOvers, repairMessages: repairs };
+  return { stateFileContent: state, snapshot, log, leftOvers, descriptionsOfRepairs: repairs };
 }
 
 /** Returns the latest membership: from the log, or else the snapshot, or else the identity. */
@@ -121,7 +128,7 @@ export function latestConfiguration({
   log,
 }: Pick<RecoveredStorage, "identity" | "snapshot" | "log">): Configuration {
   const from = snapshot?.info.position.index ?? identity.membersFrom ?? 0;
-  const change = configurationsOf(log).findLast(({ index }) => index > from)?.payload;
+  const change = configurationEntriesOf(log).findLast(({ index }) => index > from)?.payload;
   return change?.kind === "configuration"
     ? change.configuration
     : (snapshot?.configuration ?? identity.members);
@@ -150,7 +157,7 @@ export async function requireServerFilesExist(
   throw new NoFilesError(`${files.stateFile}: server ${serverId} has no files here`);
 }
 
-async function readState(fs: FileSystem, files: ServerPaths, serverId: MemberId): Promise<ServerState> {
+async function readState(fs: FileSystem, files: ServerPaths, serverId: MemberId): Promise<StateFileContent> {
   const state = decodeStateFile(files.stateFile, await readRequiredFile(fs, files.stateFile));
   const found = state.identity.serverId;
   if (found === serverId) return state;
@@ -160,7 +167,7 @@ async function readState(fs: FileSystem, files: ServerPaths, serverId: MemberId)
 async function readSnapshot(
   fs: FileSystem,
   { directory }: ServerPaths,
-  { identity, hardState, snapshot }: ServerState,
+  { identity, hardState, snapshot }: StateFileContent,
 ): Promise<SnapshotContent | null> {
   if (snapshot === null) return null;
   const path = `${directory}/${snapshot}`;

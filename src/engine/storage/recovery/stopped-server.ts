@@ -18,12 +18,12 @@ import type { HardState } from "../../raft/hard-state.ts";
 import { LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { readFormat1Server } from "../legacy/format1-server.ts";
+import { loadFormat1Files } from "../legacy/format1-server.ts";
 import { unusableFileError } from "../refusal.ts";
-import { listServers, serverPaths, serverIdOfStateFile, type ServerPaths } from "../server-files.ts";
+import { listServerIdsOnDisk, serverPaths, serverIdOfStateFile, type ServerPaths } from "../server-files.ts";
 import { readSurvivingFiles } from "./surviving-files.ts";
 import { applyOffline } from "./offline-replay.ts";
-import { SpareCopyFinder } from "../rebuild/spare-copies.ts";
+import { IntactValueFinder } from "../rebuild/spare-copies.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { loadLatestUsers } from "../users-file.ts";
@@ -32,8 +32,8 @@ import type { LeftoverFiles } from "./left-overs.ts";
 import type { ServerIdentity } from "../identity.ts";
 import { type SurvivorRankCriteria, rankSurvivors } from "./survivor-ranking.ts";
 
-export interface StoppedServer {
-  readonly files: ServerPaths;
+export interface StoppedServerData {
+  readonly paths: ServerPaths;
   readonly identity: ServerIdentity;
   readonly hardState: HardState;
   readonly snapshot: SnapshotContent | null;
@@ -49,7 +49,7 @@ export interface StoppedServer {
   readonly stateFileDamage: string | null;
   readonly leftOvers: LeftoverFiles;
   /** Every membership in the server's files, latest first. */
-  readonly configurations: readonly Configuration[];
+  readonly configurationsNewestFirst: readonly Configuration[];
 }
 
 /**
@@ -61,24 +61,24 @@ export async function readStoppedServer(
   stateDir: string,
   id: MemberId,
   repairsValues: boolean = false,
-): Promise<StoppedServer> {
+): Promise<StoppedServerData> {
   const files = serverPaths(stateDir, id);
   const content =
-    (await readFormat1Server(fs, files, id)) ?? (await readSurvivingFiles(fs, files, repairsValues));
-  const { state, snapshot } = content;
+    (await loadFormat1Files(fs, files, id)) ?? (await readSurvivingFiles(fs, files, repairsValues));
+  const { stateFileContent, snapshot } = content;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];
   const entries = log.filter(({ index }) => index > base.index);
   const { index, term } = entries.at(-1) ?? base;
   const configurations = [
-    state.identity.members,
+    stateFileContent.identity.members,
     snapshot?.configuration ?? [],
     ...entries.flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : [])),
   ];
   return {
-    files,
-    identity: state.identity,
-    hardState: state.hardState,
+    paths: files,
+    identity: stateFileContent.identity,
+    hardState: stateFileContent.hardState,
     snapshot,
     segments,
     entries,
@@ -86,7 +86,7 @@ export async function readStoppedServer(
     leftOvers: "log" in content ? content.leftOvers : { names: [], areSafeToDelete: true },
     lostLogTailMessage: "log" in content ? (content.log.lostTail?.description ?? null) : null,
     stateFileDamage: "log" in content ? content.stateFileDamage : null,
-    configurations: configurations.filter(({ length }) => length > 0).toReversed(),
+    configurationsNewestFirst: configurations.filter(({ length }) => length > 0).toReversed(),
   };
 }
 
@@ -94,12 +94,12 @@ export async function readStoppedServer(
  * Returns the facts by which the best surviving member is chosen after a loss of quorum. A damaged segment counts as
  * one damaged value.
  */
-export function rankCriteriaFromFiles({
+export function survivorRankCriteriaOf({
   lastPosition,
   segments,
   lostLogTailMessage,
   hardState,
-}: StoppedServer): SurvivorRankCriteria {
+}: StoppedServerData): SurvivorRankCriteria {
   const damagedValues = segments.filter(({ segment }) => segment.damage !== null).length;
   return {
     last: lastPosition,
@@ -111,7 +111,7 @@ export function rankCriteriaFromFiles({
 export interface LogReplayResult {
   readonly state: KvState;
   /** One message for each transaction that was skipped because it needed a lost value. */
-  readonly skippedTransactions: readonly string[];
+  readonly skippedTransactionMessages: readonly string[];
 }
 
 /**
@@ -120,7 +120,7 @@ export interface LogReplayResult {
  */
 export async function applyWholeLog(
   fs: FileSystem,
-  { files, identity, snapshot, entries }: StoppedServer,
+  { paths, identity, snapshot, entries }: StoppedServerData,
   spill: (segments: SegmentSet) => Promise<void> = async () => {},
 ): Promise<LogReplayResult> {
   const machine = new KvStateMachine();
@@ -129,7 +129,7 @@ export async function applyWholeLog(
     const { segments } = machine.storeBeingLoaded ?? machine.store;
     if (segments.hasPendingIo) await spill(segments);
   };
-  const spares = new SpareCopyFinder(fs, files, false);
+  const spares = new IntactValueFinder(fs, paths, false);
   const leftOut: string[] = [];
   for (const entry of entries) {
     const loss = await applyOffline(machine, entry, spares, spillValues);
@@ -141,9 +141,9 @@ export async function applyWholeLog(
   }
   // Users and roles are also saved in a separate file, which may be ahead of this server's log. Use that file's users
   // if it is intact and has a higher auth revision than the replayed log.
-  const saved = await loadLatestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
+  const saved = await loadLatestUsers(fs, paths.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
-  return { state: { ...machine.state, auth }, skippedTransactions: leftOut };
+  return { state: { ...machine.state, auth }, skippedTransactionMessages: leftOut };
 }
 
 function emptyState({ firstVersion }: ServerIdentity): KvState {
@@ -180,20 +180,20 @@ export async function findBestSurvivor(
   acceptsDamagedValues: boolean = false,
 ): Promise<ChosenSurvivor> {
   const ids: MemberId[] = [];
-  for (const id of await listServers(fs, stateDir)) {
+  for (const id of await listServerIdsOnDisk(fs, stateDir)) {
     const files = serverPaths(stateDir, id);
     if (fs.exists(files.stateFile) || (await hasDamagedStateFile(fs, files))) ids.push(id);
   }
   if (ids[0] === undefined)
     throw unusableFileError(stateDir, "no server has its files here: there is no server_N.json");
   if (ids.length === 1) return { id: ids[0], unreadableServerReasons: [] };
-  const found: (SurvivorRankCriteria & Pick<StoppedServer, "identity">)[] = [];
+  const found: (SurvivorRankCriteria & Pick<StoppedServerData, "identity">)[] = [];
   const unreadable: string[] = [];
   for (const id of ids) {
     try {
       const server = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
       await closeSegments(server.segments);
-      found.push({ ...rankCriteriaFromFiles(server), identity: server.identity });
+      found.push({ ...survivorRankCriteriaOf(server), identity: server.identity });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       unreadable.push(error.message);

@@ -14,30 +14,34 @@ import {
 } from "../../../base/errors.ts";
 import { termsOf } from "../../raft/persistent-state.ts";
 import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapshot-position.ts";
-import { findCompleteCandidate, type RecoveryCandidate } from "../copies/recovery-candidate.ts";
-import { findCandidateInCopy, detectCopiedFiles } from "../copies/copied-files.ts";
+import { findCompleteFileSet, type RecoverableFileSet } from "../copies/recovery-candidate.ts";
+import { findRecoverableFileSetInCopy, detectCopiedFiles } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
 import { withoutAdvice } from "../refusal.ts";
 import { snapshotIndexOf, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
-import { readStateCopy } from "../state-file.ts";
+import { readCopyOfStateFile } from "../state-file.ts";
 import { throwIfMarkedCorrupt } from "./corrupt-mark.ts";
 import { chooseLatestReadableFiles } from "./latest-state.ts";
 import { unreferencedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
-import { readServerWithoutSegments, loadServerSegments, type ServerContent } from "./server-recovery.ts";
+import {
+  loadServerFilesExceptSegments,
+  loadServerSegments,
+  type LoadedServerFiles,
+} from "./server-recovery.ts";
 
-type ContentWithoutSegments = Omit<ServerContent, "segments">;
+type ContentWithoutSegments = Omit<LoadedServerFiles, "segments">;
 
-export interface SurvivingFiles extends ServerContent {
+export interface SurvivingFiles extends LoadedServerFiles {
   /** Why the state file was not used; null if it was. */
   readonly stateFileDamage: string | null;
 }
 
 /**
  * Reads the most complete set of files, and accepts a log that has lost its end. If no set is consistent, rejects like
- * `readServerContent`.
+ * `loadServerFiles`.
  */
 export async function readSurvivingFiles(
   fs: FileSystem,
@@ -52,14 +56,14 @@ export async function readSurvivingFiles(
     stateFileDamage: stateDamage,
   });
   throwIfMarkedCorrupt(fs, files, files.serverId);
-  const found = await readServerWithoutSegments(fs, files)
+  const found = await loadServerFilesExceptSegments(fs, files)
     .then((content) => load(content, null))
     .catch(raftKvErrorOrRethrow);
   if (!(found instanceof RaftKvError)) {
     const { lostTail } = found.log;
-    if (lostTail === null && !hasNewerUnlistedSnapshot(found)) return found;
+    if (lostTail === null && !hasLeftoverSnapshotAheadOfLog(found)) return found;
     const longer =
-      (await readFromCandidate(fs, files).catch(nullIfRaftKvError)) ??
+      (await readFromRecoverableFileSet(fs, files).catch(nullIfRaftKvError)) ??
       (await readNewestReadableFiles(fs, files));
     if (longer === null || !isLessUpToDate(lastPosition(found), lastPosition(longer))) return found;
     await closeSegments(found.segments);
@@ -67,7 +71,7 @@ export async function readSurvivingFiles(
   }
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
   const other =
-    (await readFromCandidate(fs, files)) ??
+    (await readFromRecoverableFileSet(fs, files)) ??
     (await readUsingStateFileCopy(fs, files)) ??
     (await readNewestReadableFiles(fs, files));
   if (other === null) throw found;
@@ -81,28 +85,36 @@ export async function readSurvivingFiles(
   });
 }
 
-async function findRecoveryCandidate(fs: FileSystem, files: ServerPaths): Promise<RecoveryCandidate | null> {
+async function findRecoverableFileSet(
+  fs: FileSystem,
+  files: ServerPaths,
+): Promise<RecoverableFileSet | null> {
   const copy = await detectCopiedFiles(fs, files);
-  if (copy !== null) return findCandidateInCopy(fs, files, copy);
-  const state = (await hasDamagedStateFile(fs, files)) ? await readStateCopy(fs, files.directory) : null;
+  if (copy !== null) return findRecoverableFileSetInCopy(fs, files, copy);
+  const state = (await hasDamagedStateFile(fs, files))
+    ? await readCopyOfStateFile(fs, files.directory)
+    : null;
   if (state?.identity.serverId !== files.serverId) return null;
-  return findCompleteCandidate(fs, files.directory, state);
+  return findCompleteFileSet(fs, files.directory, state);
 }
 
-async function readFromCandidate(fs: FileSystem, files: ServerPaths): Promise<ContentWithoutSegments | null> {
-  const candidate = await findRecoveryCandidate(fs, files);
+async function readFromRecoverableFileSet(
+  fs: FileSystem,
+  files: ServerPaths,
+): Promise<ContentWithoutSegments | null> {
+  const candidate = await findRecoverableFileSet(fs, files);
   if (candidate === null) return null;
   const { directory } = files;
-  const { state, snapshot, lastPosition: last, logEndOffset, entries } = candidate;
-  const synced = (await readSyncedEnd(fs, directory, state)) ?? LOG_ORIGIN;
+  const { stateFileContent, snapshot, lastPosition: last, logEndOffset, entries } = candidate;
+  const synced = (await readSyncedEnd(fs, directory, stateFileContent)) ?? LOG_ORIGIN;
   const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
   const lostEnd = isLessUpToDate(last, synced)
     ? { path: files.directory, description: what, lastAcknowledged: null, canBeTruncated: false }
     : null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
-  const currentTerm = Math.max(state.hardState.currentTerm, last.term);
+  const currentTerm = Math.max(stateFileContent.hardState.currentTerm, last.term);
   return {
-    state: { ...state, hardState: { ...state.hardState, currentTerm } },
+    stateFileContent: { ...stateFileContent, hardState: { ...stateFileContent.hardState, currentTerm } },
     snapshot,
     log: {
       base,
@@ -115,13 +127,13 @@ async function readFromCandidate(fs: FileSystem, files: ServerPaths): Promise<Co
       tornBytes: 0,
       paddingBytes: 0,
     },
-    leftOvers: { names: await unreferencedFiles(fs, files, state), areSafeToDelete: false },
-    repairMessages: [],
+    leftOvers: { names: await unreferencedFiles(fs, files, stateFileContent), areSafeToDelete: false },
+    descriptionsOfRepairs: [],
   };
 }
 
 /**
- * Reads the server's files using the copy of the state file. Unlike `readFromCandidate`, tolerates damage at the end of
+ * Reads the server's files using the copy of the state file. Unlike `readFromRecoverableFileSet`, tolerates damage at the end of
  * the log, and truncated values files.
  */
 async function readUsingStateFileCopy(
@@ -129,19 +141,19 @@ async function readUsingStateFileCopy(
   files: ServerPaths,
 ): Promise<ContentWithoutSegments | null> {
   const stateFile = `${files.directory}/${STATE_COPY_FILE}`;
-  const content = await readServerWithoutSegments(fs, { ...files, stateFile }).catch(nullIfRaftKvError);
+  const content = await loadServerFilesExceptSegments(fs, { ...files, stateFile }).catch(nullIfRaftKvError);
   // Reject an outdated copy of the state file. It lists log files that were deleted since, which would look like lost
   // entries.
-  return content === null || hasNewerUnlistedSnapshot(content) ? null : content;
+  return content === null || hasLeftoverSnapshotAheadOfLog(content) ? null : content;
 }
 
 async function readNewestReadableFiles(
   fs: FileSystem,
   files: ServerPaths,
 ): Promise<ContentWithoutSegments | null> {
-  const reading = readServerWithoutSegments(fs, files, async (saved) => {
-    const { state, snapshotDamage } = await chooseLatestReadableFiles(fs, files.directory, saved);
-    return snapshotDamage === null ? state : saved;
+  const reading = loadServerFilesExceptSegments(fs, files, async (saved) => {
+    const { stateFileContent, snapshotDamage } = await chooseLatestReadableFiles(fs, files.directory, saved);
+    return snapshotDamage === null ? stateFileContent : saved;
   });
   const content = await reading.catch(nullIfRaftKvError);
   return content && { ...content, leftOvers: { ...content.leftOvers, areSafeToDelete: false } };
@@ -151,7 +163,7 @@ async function readNewestReadableFiles(
  * Returns whether the directory has a snapshot that is ahead of the log, and that the state file does not list. A
  * snapshot exactly one entry ahead is ignored, because an interrupted --force-new-cluster leaves such a file.
  */
-export function hasNewerUnlistedSnapshot(content: ContentWithoutSegments): boolean {
+export function hasLeftoverSnapshotAheadOfLog(content: ContentWithoutSegments): boolean {
   return content.leftOvers.names.some(
     (name) => (snapshotIndexOf(name) ?? 0) > lastPosition(content).index + 1,
   );

@@ -18,7 +18,7 @@ export interface SurvivorRankCriteria {
  * Returns whether log `a` is less up to date than log `b` (Raft §5.4.1). If either term is unknown, only the indexes
  * are compared.
  */
-export function isLessComplete(a: LogEnd, b: LogEnd): boolean {
+export function isLogLessUpToDate(a: LogEnd, b: LogEnd): boolean {
   if (a.term === undefined || b.term === undefined || a.term === b.term) return a.index < b.index;
   return a.term < b.term;
 }
@@ -31,8 +31,8 @@ export function rankSurvivors<T extends SurvivorRankCriteria>(members: readonly 
   const hasTerms = members.every(({ last }) => last.term !== undefined);
   const endOf = ({ last }: T): LogEnd => (hasTerms ? last : { index: last.index, term: undefined });
   return members.toSorted((a, b) => {
-    if (isLessComplete(endOf(a), endOf(b))) return 1;
-    if (isLessComplete(endOf(b), endOf(a))) return -1;
+    if (isLogLessUpToDate(endOf(a), endOf(b))) return 1;
+    if (isLogLessUpToDate(endOf(b), endOf(a))) return -1;
     return a.damagedValues - b.damagedValues || Number(b.mayVote) - Number(a.mayVote);
   });
 }

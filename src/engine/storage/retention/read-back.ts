@@ -3,7 +3,7 @@ import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
 import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
-import { openFilePart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
+import { openFileFromOffset, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 
 const EMPTY_FILE_CHECKSUM: SizeAndChecksum = { size: 0, checksum: 0 };
 
@@ -15,11 +15,11 @@ export class ReadBackVerifier {
   readonly #fs: FileSystem;
   readonly #tryHandleError: (path: string, error: unknown) => boolean;
   /** The verified prefix of each file, by path. It stays valid because segments are append-only. */
-  #verifiedPrefixes = new Map<string, SizeAndChecksum>();
+  #verifiedPortionByPath = new Map<string, SizeAndChecksum>();
 
   /**
    * `onError` is called when a file fails verification. It returns true if it has marked the file as damaged. If it
-   * returns false, `verifyStep` rejects with the error.
+   * returns false, `continueVerifying` rejects with the error.
    */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
     this.#fs = fs;
@@ -30,31 +30,31 @@ export class ReadBackVerifier {
    * Verifies the next chunk. Resolves to true once every file is verified or marked as damaged. Rejects with file
    * system errors.
    */
-  async verifyStep(files: readonly StreamedFile[]): Promise<boolean> {
+  async continueVerifying(files: readonly StreamedFile[]): Promise<boolean> {
     const next = files.find(
-      ({ path, sizeAndChecksum }) => this.#verifiedPrefixOf(path).size < sizeAndChecksum.size,
+      ({ path, sizeAndChecksum }) => this.#verifiedPortionOf(path).size < sizeAndChecksum.size,
     );
     if (next === undefined) {
-      this.#verifiedPrefixes = new Map(files.map(({ path }) => [path, this.#verifiedPrefixOf(path)]));
+      this.#verifiedPortionByPath = new Map(files.map(({ path }) => [path, this.#verifiedPortionOf(path)]));
       return true;
     }
     try {
-      this.#verifiedPrefixes.set(next.path, await this.#verifyNextChunk(next));
+      this.#verifiedPortionByPath.set(next.path, await this.#verifyNextChunk(next));
     } catch (error) {
       if (!this.#tryHandleError(next.path, error)) throw error;
-      this.#verifiedPrefixes.set(next.path, next.sizeAndChecksum);
+      this.#verifiedPortionByPath.set(next.path, next.sizeAndChecksum);
     }
     return false;
   }
 
-  #verifiedPrefixOf(path: string): SizeAndChecksum {
-    return this.#verifiedPrefixes.get(path) ?? EMPTY_FILE_CHECKSUM;
+  #verifiedPortionOf(path: string): SizeAndChecksum {
+    return this.#verifiedPortionByPath.get(path) ?? EMPTY_FILE_CHECKSUM;
   }
 
   async #verifyNextChunk({ path, sizeAndChecksum }: StreamedFile): Promise<SizeAndChecksum> {
-    const before = this.#verifiedPrefixOf(path);
+    const before = this.#verifiedPortionOf(path);
     const size = Math.min(sizeAndChecksum.size, before.size + SEGMENT_CHUNK_BYTES);
-    const { file } = await openFilePart(this.#fs, path, sizeAndChecksum.size);
+    const { file } = await openFileFromOffset(this.#fs, path, sizeAndChecksum.size);
     const bytes = await file.read(before.size, size - before.size).finally(() => file.close());
     const checksum = crc32(bytes, before.checksum);
     if (size === sizeAndChecksum.size && checksum !== sizeAndChecksum.checksum)

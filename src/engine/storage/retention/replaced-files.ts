@@ -5,12 +5,12 @@
  */
 import { isDiskFull, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { LogIndex } from "../../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
+import type { LogReadLimits, FetchedEntries } from "../../raft/batch.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { LogFile, LogOwner } from "../log/log-file.ts";
-import { readEntries, scanIntactFile } from "../log/log-reading.ts";
+import { readEntries, readLogFileIfIntact } from "../log/log-reading.ts";
 import { tryRead } from "../read-outcome.ts";
 import { firstIndexOfLogFile, isLogFile } from "../server-files.ts";
 import { totalFileBytes, type ReplacedFile } from "./retention-rule.ts";
@@ -35,20 +35,20 @@ interface OldLogFile extends ReplacedFile {
 }
 
 export class ReplacedFiles {
-  policy = KEEP_NOTHING;
+  retentionPolicy = KEEP_NOTHING;
   /** Called once for each held log file that a read finds damaged. */
   onDamage: (path: string) => void = () => {};
   readonly #fs: FileSystem;
   readonly #directory: string;
-  readonly #owner: LogOwner;
+  readonly #expectedLogOwner: LogOwner;
   /** The held files, oldest first. */
   #files: readonly (ReplacedFile | OldLogFile)[] = [];
-  #pendingDeletions = Promise.resolve();
+  #deletionQueueTail = Promise.resolve();
 
   constructor(fs: FileSystem, directory: string, owner: LogOwner) {
     this.#fs = fs;
     this.#directory = directory;
-    this.#owner = owner;
+    this.#expectedLogOwner = owner;
   }
 
   get isEmpty(): boolean {
@@ -68,7 +68,10 @@ export class ReplacedFiles {
    * that they belong to this log (Log Matching, Raft §5.3). A crash during a snapshot's installation can leave other
    * log files, whose entries may never have been committed.
    */
-  async adoptOldLogFiles(replaced: readonly string[], base: LogPosition): Promise<readonly string[]> {
+  async trackOldLogFilesAtStartup(
+    replaced: readonly string[],
+    base: LogPosition,
+  ): Promise<readonly string[]> {
     const names = replaced.filter(isLogFile);
     const newest = names.at(-1);
     if (newest === undefined || (await this.#scanLogFile(newest))?.terms.termAt(base.index) !== base.term)
@@ -78,7 +81,7 @@ export class ReplacedFiles {
       const next = names[at + 1];
       const lastIndex = next === undefined ? base.index : firstIndexOfLogFile(next) - 1;
       const bytes = (await this.#sizeOf(this.#pathOf(name))) ?? 0;
-      files.push(this.#oldLogFile(name, lastIndex, bytes, -Infinity));
+      files.push(this.#makeOldLogFileInfo(name, lastIndex, bytes, -Infinity));
     }
     this.#files = files;
     return names;
@@ -89,11 +92,11 @@ export class ReplacedFiles {
    * called. Rejects with file system errors.
    */
   async addLogFiles(logFiles: readonly LogFile[]): Promise<void> {
-    const nowMs = this.policy.nowMs();
+    const nowMs = this.retentionPolicy.nowMs();
     const filled = logFiles.filter(({ entryOffsets }) => entryOffsets.length > 0);
     await this.#trackOrDelete(
       filled.map(({ name, terms, entriesEndOffset }) =>
-        this.#oldLogFile(name, terms.lastIndex, entriesEndOffset, nowMs),
+        this.#makeOldLogFileInfo(name, terms.lastIndex, entriesEndOffset, nowMs),
       ),
     );
     // Delete empty log files at once. A log file is named after its first index, so the next one would get the same
@@ -104,7 +107,9 @@ export class ReplacedFiles {
 
   /** Takes over a replaced segment or checkpoint file, whose name is never reused. Rejects with file system errors. */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
-    return this.#trackOrDelete([{ kind, path, bytes, replacedAtMs: this.policy.nowMs(), lastIndex: 0 }]);
+    return this.#trackOrDelete([
+      { kind, path, bytes, replacedAtMs: this.retentionPolicy.nowMs(), lastIndex: 0 },
+    ]);
   }
 
   /**
@@ -114,12 +119,12 @@ export class ReplacedFiles {
   deleteUnneeded(): Promise<void> {
     const unheld = this.#takeDeletableFiles(this.#files);
     if (unheld.length > 0)
-      this.#pendingDeletions = this.#pendingDeletions.then(() => this.#deleteAll(unheld));
-    return this.#pendingDeletions;
+      this.#deletionQueueTail = this.#deletionQueueTail.then(() => this.#deleteAll(unheld));
+    return this.#deletionQueueTail;
   }
 
   /** Implements Storage.readLog for entries that were compacted out of the log, but are still in held files. */
-  async readLogEntries(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
+  async readLogEntries(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null> {
     const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
     file.scanned ??= this.#scanAndReportDamage(file);
@@ -139,7 +144,7 @@ export class ReplacedFiles {
   }
 
   async close(): Promise<void> {
-    await this.#pendingDeletions;
+    await this.#deletionQueueTail;
   }
 
   /**
@@ -152,7 +157,9 @@ export class ReplacedFiles {
   }
 
   #takeDeletableFiles(among: readonly ReplacedFile[]): readonly ReplacedFile[] {
-    const unheld = this.policy.selectFilesToDelete(this.#files).filter((file) => among.includes(file));
+    const unheld = this.retentionPolicy
+      .selectFilesToDelete(this.#files)
+      .filter((file) => among.includes(file));
     this.#files = this.#files.filter((file) => !unheld.includes(file));
     return unheld;
   }
@@ -163,7 +170,9 @@ export class ReplacedFiles {
 
   async #scanLogFile(name: string): Promise<LogFile | null> {
     const path = this.#pathOf(name);
-    const found = await tryRead(() => scanIntactFile(this.#fs, path, this.#owner, () => false));
+    const found = await tryRead(() =>
+      readLogFileIfIntact(this.#fs, path, this.#expectedLogOwner, () => false),
+    );
     if (found.kind !== "intact" && isDiskFull(found.error)) throw found.error;
     if (found.kind !== "intact" || found.value === null) return null;
     const { header, terms, entryOffsets, entriesEndOffset } = found.value;
@@ -179,7 +188,7 @@ export class ReplacedFiles {
     return file?.size ?? null;
   }
 
-  #oldLogFile(name: string, lastIndex: LogIndex, bytes: number, sinceMs: number): OldLogFile {
+  #makeOldLogFileInfo(name: string, lastIndex: LogIndex, bytes: number, sinceMs: number): OldLogFile {
     const firstIndex = firstIndexOfLogFile(name);
     return {
       kind: "log",

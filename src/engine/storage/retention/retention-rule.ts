@@ -28,7 +28,7 @@ export interface RetentionRequest {
   readonly consumerName: string | null;
   readonly fileKinds: readonly ReplacedFile["kind"][];
   /** Selects the needed files: those with entries from `fromIndex` on, or those replaced after `afterMs`. */
-  readonly neededFiles: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
+  readonly fileSelector: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
   /** The most bytes of files to keep for this consumer. The disk budget that all consumers share applies too. */
   readonly maxBytes: number;
   /** Which of the needed files are kept if they exceed the size limits. */
@@ -42,7 +42,7 @@ export interface RetentionDecision {
 }
 
 /** Decides which replaced files to delete. `files` must be ordered oldest first. */
-export function applyRetentionRule(
+export function chooseFilesToDelete(
   files: readonly ReplacedFile[],
   holds: readonly RetentionRequest[],
   budgetBytes: number,
@@ -61,11 +61,11 @@ export function applyRetentionRule(
 
 function isNeeded(
   { kind, lastIndex, replacedAtMs }: ReplacedFile,
-  { fileKinds, neededFiles }: RetentionRequest,
+  { fileKinds, fileSelector }: RetentionRequest,
 ): boolean {
   return (
     fileKinds.includes(kind) &&
-    ("fromIndex" in neededFiles ? lastIndex >= neededFiles.fromIndex : replacedAtMs > neededFiles.afterMs)
+    ("fromIndex" in fileSelector ? lastIndex >= fileSelector.fromIndex : replacedAtMs > fileSelector.afterMs)
   );
 }
 

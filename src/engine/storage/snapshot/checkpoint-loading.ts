@@ -1,14 +1,14 @@
 import { KeyIndexBuilder } from "../../kv/store/index/unsorted-keys.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
-import type { SizeAndChecksum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
-import type { FileSystem, ReadFile } from "../fs/file-system.ts";
+import type { SizeAndChecksum, SegmentInfo, KeyValueSegment } from "../../kv/store/value-segment.ts";
+import type { FileSystem, ReadableFile } from "../fs/file-system.ts";
 import { corruptFileError } from "../refusal.ts";
 import {
   BlockingSegmentReader,
-  type FilePart,
+  type FileFromOffset,
   loadSegment,
-  openFilePart,
-  spoolFileOf,
+  openFileFromOffset,
+  backingFileReaderOf,
   verifyPart,
 } from "../values/segment-reading.ts";
 import { segmentFileName } from "../server-files.ts";
@@ -21,7 +21,7 @@ import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
  * The stand-in for a missing values file. Reads fail with an I/O error instead of reporting damage, because an operator
  * may put the file back.
  */
-const MISSING_FILE_STUB: ReadFile = {
+const MISSING_FILE_STUB: ReadableFile = {
   size: 0,
   read: async () => new Uint8Array(0),
   readInto() {
@@ -38,9 +38,9 @@ const MISSING_FILE_STUB: ReadFile = {
 interface SegmentSource {
   /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
   readonly closesKeysFilesAfterLoad: boolean;
-  openKeysFile(info: SegmentInfo, at: number): Promise<FilePart>;
+  openKeysFile(info: SegmentInfo, at: number): Promise<FileFromOffset>;
   /** Opens a segment's values. The source may verify them now, or leave that to later reads. */
-  openValuesFile(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
+  openValuesFile(info: SegmentInfo, at: number, segment: KeyValueSegment): Promise<MovableFile>;
 }
 
 /** Loads a snapshot's segments into its store. Rejects with the errors of `source`, or with RaftKvError "corruption" or "io". */
@@ -49,23 +49,23 @@ export async function loadSegments(
   source: SegmentSource,
   reader: BlockingSegmentReader | null = null,
 ): Promise<void> {
-  const { segments = [], historyStart = 0 } = segmentList ?? {};
+  const { segments = [], oldestChangeRevision = 0 } = segmentList ?? {};
   const records = segments.reduce((sum, info) => sum + info.recordCount, 0);
   const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
   const unsorted = reader === null ? null : new KeyIndexBuilder(store.keys, records, seed);
-  const load = async (info: SegmentInfo, keys: FilePart): Promise<ValueSegment> =>
-    reader?.load(new SegmentLoader(store, info, historyStart, unsorted), keys, info.keys) ??
-    loadSegment(store, info, historyStart, keys);
+  const load = async (info: SegmentInfo, keys: FileFromOffset): Promise<KeyValueSegment> =>
+    reader?.load(new SegmentLoader(store, info, oldestChangeRevision, unsorted), keys, info.keys) ??
+    loadSegment(store, info, oldestChangeRevision, keys);
   for (const [at, info] of segments.entries()) {
     const keys = await source.openKeysFile(info, at);
     const segment = await load(info, keys).finally(() =>
       source.closesKeysFilesAfterLoad ? keys.file.close() : null,
     );
-    if (!source.closesKeysFilesAfterLoad) segment.keys.file = spoolFileOf(keys);
+    if (!source.closesKeysFilesAfterLoad) segment.keys.file = backingFileReaderOf(keys);
     segment.values.file = await source.openValuesFile(info, at, segment);
   }
   unsorted?.sortInto(store.index);
-  store.restoreRevisions(store.revision, store.compactedRevision);
+  store.setRevisionsAfterLoad(store.revision, store.compactedRevision);
 }
 
 /**
@@ -94,14 +94,14 @@ export async function loadCheckpoint(
     );
   }
   const reader = mayBlock ? new BlockingSegmentReader() : null;
-  const verify = async (part: FilePart, sum: SizeAndChecksum): Promise<void> =>
+  const verify = async (part: FileFromOffset, sum: SizeAndChecksum): Promise<void> =>
     reader === null ? verifyPart(part, sum) : reader.verify(part, sum);
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
   const source: SegmentSource = {
     closesKeysFilesAfterLoad: true,
     openKeysFile: (info, at) =>
-      openFilePart(fs, `${directory}/${segmentFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
+      openFileFromOffset(fs, `${directory}/${segmentFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
     async openValuesFile(info, at, segment) {
       const number = numbers[at] ?? 0;
       const valuesPath = `${directory}/${segmentFileName(number, "values")}`;
@@ -109,7 +109,7 @@ export async function loadCheckpoint(
         if (!repairsValues || !isDamagedOrUnreadable(error)) throw error;
         segment.markDamaged(error.message);
       };
-      const values = await openFilePart(fs, valuesPath, info.values.size, true).catch(
+      const values = await openFileFromOffset(fs, valuesPath, info.values.size, true).catch(
         async (error: unknown) => {
           if (!isCorruptionError(error)) throw error;
           mark(error);
@@ -120,7 +120,7 @@ export async function loadCheckpoint(
       opened.push({ fileNumber: number, segment, valuesFile: values });
       if (laterBytes <= verifiedBytes) await verify(values, info.values).catch(mark);
       laterBytes -= info.values.size;
-      return spoolFileOf(values);
+      return backingFileReaderOf(values);
     },
   };
   try {

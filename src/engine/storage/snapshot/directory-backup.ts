@@ -11,12 +11,12 @@ import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "./checkpoint-loading.ts";
 import { closeOnError, type FileSystem, type FileLock } from "../fs/file-system.ts";
 import { unusableFileError } from "../refusal.ts";
-import { verifiedChunks, openFilePart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
+import { verifiedChunks, openFileFromOffset, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 import { serverPaths, segmentFileName } from "../server-files.ts";
 import { encodeSnapshotTrailer, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
-import { applyWholeLog, readStoppedServer, type StoppedServer } from "../recovery/stopped-server.ts";
+import { applyWholeLog, readStoppedServer, type StoppedServerData } from "../recovery/stopped-server.ts";
 
-export interface DirectoryBackup extends AsyncDisposable {
+export interface BackupOfStoppedServer extends AsyncDisposable {
   readonly clusterId: string;
   readonly position: LogPosition;
   readonly keyCount: number;
@@ -32,11 +32,11 @@ export interface DirectoryBackup extends AsyncDisposable {
  * Opens a stopped server's files for a backup. Rejects like readStoppedServer, and with RaftKvError
  * "failedPrecondition" if the server is running or has no data yet.
  */
-export async function openDirectoryBackup(
+export async function openStoppedServerForBackup(
   fs: FileSystem,
   stateDir: string,
   id: MemberId,
-): Promise<DirectoryBackup> {
+): Promise<BackupOfStoppedServer> {
   const lock = await lockIfPossible(fs, stateDir, id);
   const server = await closeOnError({ close: () => lock.release() }, () =>
     readStoppedServer(fs, stateDir, id),
@@ -44,7 +44,7 @@ export async function openDirectoryBackup(
   const close = (): Promise<void> => closeSegments(server.segments).finally(() => lock.release());
   return closeOnError({ close }, async () => {
     if (server.lastPosition.index === 0)
-      throw unusableFileError(server.files.stateFile, `server ${id} has no data yet`);
+      throw unusableFileError(server.paths.stateFile, `server ${id} has no data yet`);
     const { state } = await applyWholeLog(fs, server);
     // A backup must be complete. Only --force-new-cluster accepts a lost value.
     const [lost] = state.store.segments.damagedValues.unrepaired.values();
@@ -78,7 +78,7 @@ async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): P
 
 async function* encodeBackupChunks(
   fs: FileSystem,
-  server: StoppedServer,
+  server: StoppedServerData,
   state: KvState,
 ): AsyncGenerator<Uint8Array> {
   const { clusterId, serverId: id } = server.identity;
@@ -86,7 +86,7 @@ async function* encodeBackupChunks(
     clusterId,
     position: server.lastPosition,
     // If the server has no configuration, any member list will do, because a restore replaces it.
-    configuration: server.configurations[0] ?? [{ id, address: "", voter: true }],
+    configuration: server.configurationsNewestFirst[0] ?? [{ id, address: "", voter: true }],
     version: state.clusterInfo.version,
   });
   const frozen = freezeState(state);
@@ -113,16 +113,16 @@ async function* encodeBackupChunks(
  */
 async function* segmentChunks(
   fs: FileSystem,
-  { files, segments }: StoppedServer,
+  { paths, segments }: StoppedServerData,
   { segment, info }: FrozenSegment,
   part: SegmentPart,
 ): AsyncGenerator<Uint8Array> {
   const { size } = info[part];
   const filed = segments.find((each) => each.segment === segment);
   if (filed !== undefined) {
-    const source = await openFilePart(
+    const source = await openFileFromOffset(
       fs,
-      `${files.directory}/${segmentFileName(filed.fileNumber, part)}`,
+      `${paths.directory}/${segmentFileName(filed.fileNumber, part)}`,
       size,
     );
     try {

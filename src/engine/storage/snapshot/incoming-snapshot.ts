@@ -1,4 +1,4 @@
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type SegmentInfo } from "../../kv/store/value-segment.ts";
 import { loadCheckpoint } from "./checkpoint-loading.ts";
@@ -64,7 +64,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   }
 
   get content(): SnapshotContent {
-    return defined(this.#content, "the snapshot is finished");
+    return requireDefined(this.#content, "the snapshot is finished");
   }
 
   /** The cluster version of the finished snapshot. */
@@ -85,7 +85,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     if (start + data.length > this.info.totalBytes)
       throw corruptFileError(this.path, null, "it is longer than announced");
     if (this.#content === null) {
-      await this.#file.append(data.subarray(0, this.#endDetector.consume(data)));
+      await this.#file.append(data.subarray(0, this.#endDetector.consumeAndCountSnapshotBytes(data)));
       if (!this.#endDetector.hasReachedEnd) return;
       await this.#loadSnapshotFile();
     }
@@ -110,14 +110,16 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     const { fs, directory, valueFiles } = this.#destination;
     if (this.#content === null) throw corruptFileError(this.path, null, "the file is empty or cut short");
     this.#loadedSegments = await loadCheckpoint(fs, directory, this.#content, this.segmentNumbers, 0);
-    valueFiles.adopt(this.#loadedSegments);
+    valueFiles.takeOwnershipOfSegments(this.#loadedSegments);
     return this.#content;
   }
 
   async abandon(): Promise<void> {
     await this.#currentFile?.file.abandon();
     await this.#file.abandon();
-    await this.#destination.valueFiles.discard(this.#loadedSegments.map(({ segment }) => segment));
+    await this.#destination.valueFiles.closeNeverUsedSegments(
+      this.#loadedSegments.map(({ segment }) => segment),
+    );
     await this.releaseSegments();
   }
 

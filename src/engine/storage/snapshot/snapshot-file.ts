@@ -13,8 +13,8 @@
  */
 import { crc32 } from "node:zlib";
 
-import { jsonOrNull } from "../../../base/json-bytes.ts";
-import { defined } from "../../../base/assert.ts";
+import { parseJsonOrNull } from "../../../base/json-bytes.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { FIRST_CLUSTER_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import type { Configuration } from "../../raft/configuration.ts";
@@ -25,8 +25,8 @@ import { corruptFileError, unusableFileError, wrongFormatError } from "../refusa
 import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { snapshotInfoOf } from "./snapshot-stream.ts";
-import { fileFormatForVersion, NEWEST_FILE_FORMAT } from "../raised-format.ts";
-import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
+import { fileFormatForClusterVersion, NEWEST_FILE_FORMAT } from "../raised-format.ts";
+import { lazyZodSchema } from "../../../base/shapes/lazy-shape.ts";
 
 export interface SnapshotHeader {
   readonly clusterId: string;
@@ -38,8 +38,8 @@ export interface SnapshotHeader {
   readonly version?: number;
 }
 
-const formatShape = lazyShape((z) => z.object({ format: z.int() }));
-const headerShape = lazyShape((z) =>
+const fileFormatFieldShape = lazyZodSchema((z) => z.object({ format: z.int() }));
+const headerShape = lazyZodSchema((z) =>
   z.object({
     clusterId: z.string(),
     position: z.object({ index: z.int().min(1), term: z.int().min(1) }),
@@ -78,7 +78,7 @@ export function encodeSnapshotHeader({
   configuration,
   version = FIRST_CLUSTER_VERSION,
 }: SnapshotHeader): Buffer {
-  const format = fileFormatForVersion(version);
+  const format = fileFormatForClusterVersion(version);
   return encodeTextRecord(JSON.stringify({ format, clusterId, position, configuration }));
 }
 
@@ -138,11 +138,11 @@ export async function loadSnapshot(
       ({ header } = part);
       loader = new KvStateLoader(header.position.index);
     } else {
-      const wrong = loader?.add(part.section) ?? null;
+      const wrong = loader?.loadSectionOrReturnError(part.section) ?? null;
       if (wrong !== null) throw corruptFileError(path, null, wrong);
     }
   }
-  const { clusterId, position, configuration } = defined(header, "a complete snapshot has a header");
+  const { clusterId, position, configuration } = requireDefined(header, "a complete snapshot has a header");
   const state = loader?.finish() ?? null;
   if (state === null) throw corruptFileError(path, null, "the state is not complete");
   const unsupported = programTooOldError(state.clusterInfo.version);
@@ -155,7 +155,7 @@ export async function loadSnapshot(
 /** Finds the end of the snapshot file in a stream that continues with segments. */
 export class SnapshotEndDetector {
   /** The beginning of the current line. */
-  #linePrefix = "";
+  #currentLinePrefix = "";
   #hasReachedEnd = false;
 
   get hasReachedEnd(): boolean {
@@ -163,21 +163,25 @@ export class SnapshotEndDetector {
   }
 
   /** Consumes the next chunk of the stream. Returns how many of its bytes belong to the snapshot file. */
-  consume(bytes: Uint8Array): number {
+  consumeAndCountSnapshotBytes(bytes: Uint8Array): number {
     const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
     let at = 0;
     while (!this.#hasReachedEnd && at < chunk.length) {
       const end = chunk.indexOf(NEWLINE, at) + 1;
-      this.#linePrefix += chunk.toString(
+      this.#currentLinePrefix += chunk.toString(
         "latin1",
         at,
         Math.min(
           end || chunk.length,
-          at + TRAILER_PREFIX_OFFSET + TRAILER_PREFIX.length - this.#linePrefix.length,
+          at + TRAILER_PREFIX_OFFSET + TRAILER_PREFIX.length - this.#currentLinePrefix.length,
         ),
       );
       if (end === 0) return chunk.length;
-      [this.#hasReachedEnd, this.#linePrefix, at] = [this.#linePrefix.endsWith(TRAILER_PREFIX), "", end];
+      [this.#hasReachedEnd, this.#currentLinePrefix, at] = [
+        this.#currentLinePrefix.endsWith(TRAILER_PREFIX),
+        "",
+        end,
+      ];
     }
     return at;
   }
@@ -219,8 +223,8 @@ export async function* decodeSnapshot(
 
 /** Parses and fully validates the header, because any client that knows the protocol can send a snapshot. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
-  const value = jsonOrNull(json);
-  const format = formatShape().safeParse(value).data?.format ?? CLUSTER_V1_FILE_FORMAT;
+  const value = parseJsonOrNull(json);
+  const format = fileFormatFieldShape().safeParse(value).data?.format ?? CLUSTER_V1_FILE_FORMAT;
   if (format < CLUSTER_V1_FILE_FORMAT || format > NEWEST_FILE_FORMAT)
     throw wrongFormatError(path, format, NEWEST_FILE_FORMAT);
   const header = headerShape().safeParse(value);

@@ -2,13 +2,13 @@
  * Streams a snapshot to a follower or a backup: the snapshot file (snapshot-file.ts), then the keys and values of each
  * segment, up to the sizes that the snapshot records.
  */
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { openFilePart, ChecksumVerifier, type FilePart } from "../values/segment-reading.ts";
+import { openFileFromOffset, ChecksumVerifier, type FileFromOffset } from "../values/segment-reading.ts";
 import { checksumText } from "../text-record.ts";
 
 /** Identifies a snapshot, including its segments. Two snapshots with equal info have the same content. */
@@ -52,15 +52,15 @@ export function snapshotInfoOf(
 export class SnapshotStream implements SnapshotSource {
   readonly info: SnapshotInfo;
   readonly #fs: FileSystem;
-  readonly #snapshotFile: FilePart;
+  readonly #snapshotFile: FileFromOffset;
   readonly #filesInStreamOrder: readonly StreamedFile[];
   readonly #releaseSegments: () => Promise<void>;
-  readonly #onDamage: (path: string, error: unknown) => void;
+  readonly #onSegmentReadError: (path: string, error: unknown) => void;
   readonly #onSnapshotFileDamaged: () => Promise<void>;
   readonly #snapshotFileVerifier: ChecksumVerifier;
   #currentFile: {
     readonly number: number;
-    readonly part: FilePart;
+    readonly part: FileFromOffset;
     readonly check: ChecksumVerifier;
   } | null = null;
   #readQueueTail: Promise<unknown> = Promise.resolve();
@@ -72,7 +72,7 @@ export class SnapshotStream implements SnapshotSource {
   constructor(
     fs: FileSystem,
     info: SnapshotInfo,
-    first: FilePart,
+    first: FileFromOffset,
     files: readonly StreamedFile[],
     release: () => Promise<void>,
     onDamage: (path: string, error: unknown) => void,
@@ -83,11 +83,11 @@ export class SnapshotStream implements SnapshotSource {
     this.#snapshotFile = first;
     this.#filesInStreamOrder = files;
     this.#releaseSegments = release;
-    this.#onDamage = onDamage;
+    this.#onSegmentReadError = onDamage;
     this.#onSnapshotFileDamaged = onFirstDamaged;
     this.#snapshotFileVerifier = new ChecksumVerifier(
       first.path,
-      defined(files[0], "a snapshot has a file").sizeAndChecksum,
+      requireDefined(files[0], "a snapshot has a file").sizeAndChecksum,
     );
   }
 
@@ -128,7 +128,7 @@ export class SnapshotStream implements SnapshotSource {
         await this.#closeCurrentFile();
         this.#currentFile = {
           number,
-          part: await openFilePart(this.#fs, path, sizeAndChecksum.size),
+          part: await openFileFromOffset(this.#fs, path, sizeAndChecksum.size),
           check: new ChecksumVerifier(path, sizeAndChecksum),
         };
       }
@@ -137,7 +137,7 @@ export class SnapshotStream implements SnapshotSource {
       if (check.consumedBytes === from) check.add(bytes);
       return bytes;
     } catch (error) {
-      this.#onDamage(path, error);
+      this.#onSegmentReadError(path, error);
       throw error;
     }
   }

@@ -1,6 +1,6 @@
 import { crc32 } from "node:zlib";
 
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
@@ -37,7 +37,7 @@ export class SnapshotFileWriter {
 
   /** The size and checksum of the finished file. */
   get sizeAndChecksum(): SizeAndChecksum {
-    return defined(this.#sizeAndChecksum, "the snapshot is finished");
+    return requireDefined(this.#sizeAndChecksum, "the snapshot is finished");
   }
 
   async append(section: string): Promise<void> {

@@ -1,8 +1,8 @@
-import { VanishedFileError, type AppendData, type AppendFile } from "../fs/file-system.ts";
+import { VanishedFileError, type AppendData, type AppendableFile } from "../fs/file-system.ts";
 
 /** A segment file that is open for appending. Syncs may overlap appends, but only one sync runs at a time. */
 export class GrowingFile {
-  readonly #file: AppendFile;
+  readonly #file: AppendableFile;
   /**
    * The promise of the latest sync. After one failure, all later syncs reject too. A later fsync could falsely succeed,
    * because the kernel reports a lost write only once.
@@ -11,7 +11,7 @@ export class GrowingFile {
   #sizeAtLastSync = 0;
   #isClosed = false;
 
-  constructor(file: AppendFile) {
+  constructor(file: AppendableFile) {
     this.#file = file;
   }
 
@@ -37,7 +37,7 @@ export class GrowingFile {
    * Syncs the data written so far, so that the next `sync` is faster. Unlike `sync`, it does not fail if the file has
    * been deleted, because the segment may still be repaired before the next `sync`.
    */
-  writeBack(): Promise<void> {
+  flushDirtyPages(): Promise<void> {
     return this.#enqueueSync(() => this.#file.sync().catch(ignoreVanishedFileError));
   }
 

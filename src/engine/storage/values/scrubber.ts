@@ -1,18 +1,18 @@
 import type { FileSystem } from "../fs/file-system.ts";
-import { openFilePart, SEGMENT_CHUNK_BYTES, ChecksumVerifier } from "./segment-reading.ts";
+import { openFileFromOffset, SEGMENT_CHUNK_BYTES, ChecksumVerifier } from "./segment-reading.ts";
 import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
 
 /** Reads the files of all segments a chunk at a time, to find damage in data that no client reads. */
 export class Scrubber {
   readonly #fs: FileSystem;
-  readonly #tryHandleDamage: (path: string, error: unknown) => boolean;
+  readonly #markForRepairIfDamaged: (path: string, error: unknown) => boolean;
   /** The files left in this pass, as a stack with the next one at the end. */
   #remainingFiles: StreamedFile[] = [];
   #verifier: ChecksumVerifier | null = null;
 
   /** If `onError` returns true, the error counts as handled, and scrubbing continues with the next file. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
-    this.#tryHandleDamage = onError;
+    this.#markForRepairIfDamaged = onError;
     this.#fs = fs;
   }
 
@@ -28,14 +28,14 @@ export class Scrubber {
       const check = (this.#verifier ??= new ChecksumVerifier(next.path, next.sizeAndChecksum));
       try {
         if (named.some(({ path }) => path === next.path)) {
-          const { file } = await openFilePart(this.#fs, next.path, next.sizeAndChecksum.size);
+          const { file } = await openFileFromOffset(this.#fs, next.path, next.sizeAndChecksum.size);
           const length = Math.min(left, check.remainingBytes);
           left -= length;
           check.add(await file.read(check.consumedBytes, length).finally(() => file.close()));
           if (check.remainingBytes > 0) break;
         }
       } catch (error) {
-        if (!this.#tryHandleDamage(next.path, error)) throw error;
+        if (!this.#markForRepairIfDamaged(next.path, error)) throw error;
       }
       this.#remainingFiles.pop();
       this.#verifier = null;

@@ -3,21 +3,21 @@ import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
-import type { SpoolFile } from "../../kv/store/spool.ts";
-import type { SizeAndChecksum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
+import type { BackingFileReader } from "../../kv/store/spool.ts";
+import type { SizeAndChecksum, SegmentInfo, KeyValueSegment } from "../../kv/store/value-segment.ts";
 import type { Revision } from "../../kv/key-version.ts";
-import type { FileSystem, ReadFile } from "../fs/file-system.ts";
+import type { FileSystem, ReadableFile } from "../fs/file-system.ts";
 import { corruptFileError, missingFileError } from "../refusal.ts";
-import { UnreadableValueError } from "../../kv/damaged-values.ts";
+import { ValueReadIoError } from "../../kv/damaged-values.ts";
 
 /** Keys files are loaded in chunks of this size, which take a few milliseconds each. */
 const KEYS_CHUNK_BYTES = 128 * 1024;
 export const SEGMENT_CHUNK_BYTES = 1024 * 1024;
 
 /** The bytes of a file from `start` on. */
-export interface FilePart {
+export interface FileFromOffset {
   readonly path: string;
-  readonly file: ReadFile;
+  readonly file: ReadableFile;
   readonly start: number;
 }
 
@@ -25,12 +25,12 @@ export interface FilePart {
  * Opens a file for reading. With `staysOnDisk`, the caller promises not to move or remove the file (see `openRead`).
  * Rejects with RaftKvError "corruption" if the file is missing or shorter than `size`.
  */
-export async function openFilePart(
+export async function openFileFromOffset(
   fs: FileSystem,
   path: string,
   size: number,
   staysOnDisk = false,
-): Promise<FilePart> {
+): Promise<FileFromOffset> {
   const file = await fs.openRead(path, staysOnDisk);
   if (file === null) throw missingFileError(path);
   if (file.size >= size) return { path, file, start: 0 };
@@ -43,7 +43,7 @@ export class ChecksumVerifier {
   readonly #path: string;
   readonly #expectedSizeAndChecksum: SizeAndChecksum;
   #consumedBytes = 0;
-  #checksum = 0;
+  #runningChecksum = 0;
 
   constructor(path: string, sum: SizeAndChecksum) {
     this.#path = path;
@@ -63,8 +63,8 @@ export class ChecksumVerifier {
     if (bytes.length === 0 && this.remainingBytes > 0)
       throw corruptFileError(this.#path, null, "the file is cut short");
     this.#consumedBytes += bytes.length;
-    this.#checksum = crc32(bytes, this.#checksum);
-    if (this.remainingBytes === 0 && this.#checksum !== this.#expectedSizeAndChecksum.checksum) {
+    this.#runningChecksum = crc32(bytes, this.#runningChecksum);
+    if (this.remainingBytes === 0 && this.#runningChecksum !== this.#expectedSizeAndChecksum.checksum) {
       throw corruptFileError(this.#path, null, "the checksum does not match");
     }
   }
@@ -72,7 +72,7 @@ export class ChecksumVerifier {
 
 /** Yields a file part in chunks. Throws RaftKvError "corruption" if it does not match `sum`. */
 export async function* verifiedChunks(
-  { path, file, start }: FilePart,
+  { path, file, start }: FileFromOffset,
   sum: SizeAndChecksum,
   maxBytes: number,
 ): AsyncGenerator<Buffer> {
@@ -84,7 +84,7 @@ export async function* verifiedChunks(
 }
 
 /** Reads a file part, and rejects with RaftKvError "corruption" if it does not match `sum`. */
-export async function verifyPart(part: FilePart, sum: SizeAndChecksum): Promise<void> {
+export async function verifyPart(part: FileFromOffset, sum: SizeAndChecksum): Promise<void> {
   for await (const _ of verifiedChunks(part, sum, SEGMENT_CHUNK_BYTES));
 }
 
@@ -96,8 +96,8 @@ export async function loadSegment(
   store: RevisionStore,
   info: SegmentInfo,
   historyStart: Revision,
-  keys: FilePart,
-): Promise<ValueSegment> {
+  keys: FileFromOffset,
+): Promise<KeyValueSegment> {
   const loader = new SegmentLoader(store, info, historyStart);
   let rest: Buffer = Buffer.alloc(0);
   for await (const chunk of verifiedChunks(keys, info.keys, KEYS_CHUNK_BYTES)) {
@@ -115,7 +115,7 @@ export class BlockingSegmentReader {
   #buffer = Buffer.allocUnsafe(KEYS_CHUNK_BYTES);
 
   /** Loads a segment's keys: the synchronous form of `loadSegment`. */
-  load(loader: SegmentLoader, keys: FilePart, sum: SizeAndChecksum): ValueSegment {
+  load(loader: SegmentLoader, keys: FileFromOffset, sum: SizeAndChecksum): KeyValueSegment {
     let restBytes = 0;
     for (const check = new ChecksumVerifier(keys.path, sum); check.remainingBytes > 0;) {
       if (restBytes === this.#buffer.length) this.#buffer = Buffer.concat([this.#buffer], 2 * restBytes);
@@ -131,13 +131,13 @@ export class BlockingSegmentReader {
   }
 
   /** Verifies a checksum: the synchronous form of `verifyPart`. */
-  verify(part: FilePart, sum: SizeAndChecksum): void {
+  verify(part: FileFromOffset, sum: SizeAndChecksum): void {
     for (const check = new ChecksumVerifier(part.path, sum); check.remainingBytes > 0;)
       this.#fillBuffer(part, check, 0);
   }
 
   /** Reads the next bytes into the buffer from `at` on. Returns where they end. */
-  #fillBuffer({ file, start }: FilePart, check: ChecksumVerifier, at: number): number {
+  #fillBuffer({ file, start }: FileFromOffset, check: ChecksumVerifier, at: number): number {
     const buffer = this.#buffer;
     const end =
       at +
@@ -153,22 +153,22 @@ export class BlockingSegmentReader {
 }
 
 /** Loads the complete records in `bytes`. Returns how many bytes they take. */
-function loadCompleteRecords(loader: SegmentLoader, bytes: Buffer, keys: FilePart): number {
-  const used = loader.loadRecords(bytes);
+function loadCompleteRecords(loader: SegmentLoader, bytes: Buffer, keys: FileFromOffset): number {
+  const used = loader.loadRecordsAndCountBytes(bytes);
   if (used === null) throw segmentMismatchError(keys);
   return used;
 }
 
-function finishSegmentLoad(loader: SegmentLoader, restBytes: number, keys: FilePart): ValueSegment {
+function finishSegmentLoad(loader: SegmentLoader, restBytes: number, keys: FileFromOffset): KeyValueSegment {
   if (restBytes > 0 || !loader.isComplete) throw segmentMismatchError(keys);
   return loader.segment;
 }
 
-function segmentMismatchError({ path }: FilePart): RaftKvError {
+function segmentMismatchError({ path }: FileFromOffset): RaftKvError {
   return corruptFileError(path, null, "the records of a segment do not fit its checkpoint");
 }
 
-export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {
+export function backingFileReaderOf({ path, file, start }: FileFromOffset): BackingFileReader {
   return {
     readInto(target, at, length, offset) {
       let count: number;
@@ -176,7 +176,7 @@ export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {
         count = file.readInto(target, at, length, start + offset);
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        throw new UnreadableValueError(`${path}: byte ${start + offset}: ${error.message}`);
+        throw new ValueReadIoError(`${path}: byte ${start + offset}: ${error.message}`);
       }
       if (count < length) throw corruptFileError(path, start + offset + count, "the file is cut short");
     },

@@ -9,21 +9,21 @@
 import { assert } from "../../../base/assert.ts";
 import { keepSegmentsOpen, type FrozenSegment } from "../../kv/store/frozen-store.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
-import type { SpoolFile } from "../../kv/store/spool.ts";
+import type { BackingFileReader } from "../../kv/store/spool.ts";
 import {
   SEGMENT_PARTS,
   type SegmentInfo,
   type SegmentPart,
-  type ValueSegment,
+  type KeyValueSegment,
 } from "../../kv/store/value-segment.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { GrowingFile } from "./growing-file.ts";
 import {
-  openFilePart,
+  openFileFromOffset,
   SEGMENT_CHUNK_BYTES,
-  spoolFileOf,
-  type FilePart,
+  backingFileReaderOf,
+  type FileFromOffset,
   verifyPart,
 } from "./segment-reading.ts";
 import { segmentFileName } from "../server-files.ts";
@@ -34,13 +34,13 @@ import type { ReplacedFiles } from "../retention/replaced-files.ts";
 /** A segment that was loaded from a server's directory. */
 export interface OpenSegment {
   readonly fileNumber: number;
-  readonly segment: ValueSegment;
-  readonly valuesFile: FilePart;
+  readonly segment: KeyValueSegment;
+  readonly valuesFile: FileFromOffset;
 }
 
 interface SegmentFiles {
   readonly fileNumber: number;
-  valuesFile: FilePart | null;
+  valuesFile: FileFromOffset | null;
   /**
    * The files stay open until the segment is sealed and synced, because fsync reliably reports a write error only on
    * the descriptor that did the write.
@@ -52,7 +52,7 @@ interface SegmentFiles {
 export class ValueFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
-  readonly #segmentFiles = new Map<ValueSegment, SegmentFiles>();
+  readonly #segmentFiles = new Map<KeyValueSegment, SegmentFiles>();
   readonly #replacedFiles: ReplacedFiles | undefined;
   readonly #segmentNumbersOnDisk: Set<number>;
   readonly #setFilesAside: ((names: readonly string[]) => Promise<unknown>) | null;
@@ -66,7 +66,7 @@ export class ValueFiles {
   /** The sizes of closed segments whose files are not deleted yet, by segment number. */
   readonly #closedSegmentSizes = new Map<number, Record<SegmentPart, number>>();
   #segmentsInStateFile: readonly number[];
-  readonly #deletionGuards = new Set<{ readonly numbers: readonly number[] }>();
+  readonly #segmentRetentionRequests = new Set<{ readonly numbers: readonly number[] }>();
   #nextSegmentNumber: number;
   #needsDirectorySync = false;
   /** The tail of the queue that serializes file operations. It never rejects. */
@@ -91,7 +91,7 @@ export class ValueFiles {
     this.#segmentNumbersOnDisk = new Set(this.#segmentsInStateFile);
     this.#nextSegmentNumber =
       this.#segmentsInStateFile.reduce((highest, number) => Math.max(highest, number), 0) + 1;
-    this.adopt(named);
+    this.takeOwnershipOfSegments(named);
   }
 
   pathOf(number: number, part: SegmentPart): string {
@@ -99,16 +99,16 @@ export class ValueFiles {
   }
 
   /** Takes over segments whose files are complete and durable. */
-  adopt(segments: readonly OpenSegment[]): void {
+  takeOwnershipOfSegments(segments: readonly OpenSegment[]): void {
     for (const { fileNumber, segment, valuesFile } of segments) {
       const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
       this.#segmentFiles.set(segment, { fileNumber, valuesFile, appenders: {}, syncedBytes });
-      segment.values.file = spoolFileOf(valuesFile);
+      segment.values.file = backingFileReaderOf(valuesFile);
     }
   }
 
   /** If `error` shows that the file is damaged or unreadable, marks its segment for repair and returns true. */
-  tryHandleDamage(path: string, error: unknown): boolean {
+  markForRepairIfDamaged(path: string, error: unknown): boolean {
     if (!isDamagedOrUnreadable(error)) return false;
     for (const [segment, { fileNumber }] of this.#segmentFiles) {
       const part = SEGMENT_PARTS.find((each) => this.pathOf(fileNumber, each) === path);
@@ -132,13 +132,15 @@ export class ValueFiles {
    */
   retainSegments(numbers: readonly number[]): () => Promise<void> {
     const hold = { numbers };
-    this.#deletionGuards.add(hold);
+    this.#segmentRetentionRequests.add(hold);
     return () =>
-      this.#deletionGuards.delete(hold) ? this.#enqueue(() => this.#removeUnusedFiles()) : Promise.resolve();
+      this.#segmentRetentionRequests.delete(hold)
+        ? this.#enqueue(() => this.#removeUnusedFiles())
+        : Promise.resolve();
   }
 
   /** Records which segments the state file now lists. */
-  setSegmentsInStateFile(numbers: readonly number[]): void {
+  noteSegmentsListedInStateFile(numbers: readonly number[]): void {
     this.#segmentsInStateFile = numbers;
   }
 
@@ -160,11 +162,11 @@ export class ValueFiles {
    * Writes the segments' full buffers to disk, and closes the segments that are no longer read. Rejects with file
    * system errors.
    */
-  spill(segments: SegmentSet): Promise<void> {
+  writeBufferedSegmentData(segments: SegmentSet): Promise<void> {
     return this.#enqueue(async () => {
-      await this.#closeSegments(segments.takeUnused());
+      await this.#closeSegments(segments.takeClosableSegments());
       try {
-        for (const segment of segments.takeUnwritten()) await this.#writeSegmentBuffers(segment, null);
+        for (const segment of segments.claimSegmentsToFlush()) await this.#writeSegmentBuffers(segment, null);
       } catch (error) {
         segments.recordWriteFailure();
         throw error;
@@ -173,12 +175,12 @@ export class ValueFiles {
   }
 
   /**
-   * Implements Storage.writeBack. Bypasses the queue of file operations, because a slow sync there would block the
+   * Implements Storage.flushDirtySegmentPages. Bypasses the queue of file operations, because a slow sync there would block the
    * writing of buffered values.
    */
-  async writeBack(minBytes: number): Promise<void> {
+  async flushDirtySegmentPages(minBytes: number): Promise<void> {
     const files = [...this.#segmentFiles.values()].flatMap(({ appenders }) => Object.values(appenders));
-    for (const file of files) if (file.dirtyBytes >= minBytes) await file.writeBack();
+    for (const file of files) if (file.dirtyBytes >= minBytes) await file.flushDirtyPages();
   }
 
   /**
@@ -202,7 +204,7 @@ export class ValueFiles {
   }
 
   /** Closes segments of a store that was never used. */
-  discard(segments: readonly ValueSegment[]): Promise<void> {
+  closeNeverUsedSegments(segments: readonly KeyValueSegment[]): Promise<void> {
     return this.#enqueue(() => this.#closeSegments(segments));
   }
 
@@ -229,7 +231,7 @@ export class ValueFiles {
   }
 
   /** Writes a segment's full buffers to its files. With `info`, also writes partly filled buffers, up to the sizes in `info`. */
-  async #writeSegmentBuffers(segment: ValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
+  async #writeSegmentBuffers(segment: KeyValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
     let segmentFiles = this.#segmentFiles.get(segment);
     if (segmentFiles === undefined) {
       assert(
@@ -250,13 +252,13 @@ export class ValueFiles {
         segmentFiles.appenders[part] ??= new GrowingFile(
           await this.#fs.openAppend(this.pathOf(segmentFiles.fileNumber, part)),
         );
-      segmentFiles.valuesFile = await openFilePart(
+      segmentFiles.valuesFile = await openFileFromOffset(
         this.#fs,
         this.pathOf(segmentFiles.fileNumber, "values"),
         0,
         true,
       );
-      segment.values.file = spoolFileOf(segmentFiles.valuesFile);
+      segment.values.file = backingFileReaderOf(segmentFiles.valuesFile);
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], segmentFiles.appenders[part], info?.[part].size ?? 0];
@@ -269,7 +271,7 @@ export class ValueFiles {
   }
 
   async #syncSegmentFile(
-    segment: ValueSegment,
+    segment: KeyValueSegment,
     segmentFiles: SegmentFiles,
     part: SegmentPart,
     neededBytes: number,
@@ -286,7 +288,7 @@ export class ValueFiles {
     await file.close();
   }
 
-  async #closeSegments(segments: readonly ValueSegment[]): Promise<void> {
+  async #closeSegments(segments: readonly KeyValueSegment[]): Promise<void> {
     for (const segment of segments) {
       const segmentFiles = this.#segmentFiles.get(segment);
       if (
@@ -322,7 +324,7 @@ export class ValueFiles {
   }
 
   async #removeUnusedFiles(): Promise<void> {
-    const held = [...this.#deletionGuards].flatMap(({ numbers }) => numbers);
+    const held = [...this.#segmentRetentionRequests].flatMap(({ numbers }) => numbers);
     const used = new Set([
       ...this.#segmentsInStateFile,
       ...held,
@@ -343,12 +345,12 @@ export class ValueFiles {
  * written. If such a file has a damaged value, the damage happened before the value was written to it. The file never
  * held the correct bytes, so the caller need not keep it for recovery.
  */
-async function isValuesFileIntact({ values }: ValueSegment, part: FilePart): Promise<boolean> {
+async function isValuesFileIntact({ values }: KeyValueSegment, part: FileFromOffset): Promise<boolean> {
   return (await tryRead(() => verifyPart(part, values))).kind === "intact";
 }
 
 /** A file of a sealed segment, which a restore has written for a new server. */
-export interface MovableFile extends SpoolFile {
+export interface MovableFile extends BackingFileReader {
   /**
    * Moves the file to `path` and makes its content durable. The file stays readable. Resolves to false if the caller
    * must copy it instead.

@@ -2,12 +2,12 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
-import { ERROR } from "../http2/frame.ts";
+import { ERROR_CODE } from "../http2/frame.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
-import type { Pacer } from "../http2/pacer.ts";
+import type { UploadPacer } from "../http2/pacer.ts";
 import { headerValue } from "../http2/request-head.ts";
-import type { OutgoingContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
+import type { OutgoingContent, Stream, StreamEndReason, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
 import {
@@ -69,15 +69,15 @@ export class ClientCall implements StreamListener {
    * The connection's pacer, which limits unacknowledged bytes. The call's deadline is extended while the pacer sees the
    * server read data. Null if there is no pacer, or once the server has read the whole request.
    */
-  #pacer: Pacer | null = null;
+  #pacer: UploadPacer | null = null;
   /**
    * The total number of bytes that the pacer had sent when the last of this request left the send queue. Once that many
    * bytes are acknowledged, the server has read the whole request.
    */
-  #pacerOffsetAtRequestEnd = Infinity;
+  #pacedBytesSentAtRequestEnd = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
-  #headers: readonly HeaderField[] = [];
+  #responseHeaders: readonly HeaderField[] = [];
   #trailers: readonly HeaderField[] = [];
   /** Parses the response messages. Null until the response headers arrive. */
   #reader: MessageReader | null = null;
@@ -117,7 +117,7 @@ export class ClientCall implements StreamListener {
 
   /** The metadata in the response headers. */
   get metadata(): Metadata {
-    return metadataOf(this.#headers);
+    return metadataOf(this.#responseHeaders);
   }
 
   /** The metadata in the response trailers. */
@@ -134,8 +134,8 @@ export class ClientCall implements StreamListener {
   }
 
   /** Sends a framed gRPC message, given as `head` and `rest`, without queueing it. Returns false if it cannot be sent now. */
-  trySendUnqueued(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
-    return this.#stream?.trySendUnqueued(head, rest) === true;
+  trySendWithoutQueueing(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
+    return this.#stream?.trySendWithoutQueueing(head, rest) === true;
   }
 
   /** Tells the server that no more messages will come. */
@@ -181,7 +181,7 @@ export class ClientCall implements StreamListener {
   fail(error: GrpcError): void {
     const stream = this.#stream;
     this.#end({ error, isUnprocessed: stream === null });
-    stream?.reset(ERROR.cancel, error.message);
+    stream?.reset(ERROR_CODE.cancel, error.message);
   }
 
   /** Charges `bytes` to this call's memory account, or releases them if negative. */
@@ -207,7 +207,7 @@ export class ClientCall implements StreamListener {
     if (httpStatus.startsWith("1")) return;
     const isGrpc = headerValue(fields, "content-type")?.startsWith("application/grpc") === true;
     if (httpStatus !== "200" || !isGrpc) return this.fail(errorFromHttpStatus(httpStatus));
-    this.#headers = fields;
+    this.#responseHeaders = fields;
     this.#reader = new MessageReader(this.#stream, this.#maxMessageBytes, this.#handler);
     this.#handler.began?.(fields);
   }
@@ -229,7 +229,7 @@ export class ClientCall implements StreamListener {
     if (!this.#isOver) this.#handler.onDrained();
   }
 
-  onClosed(end: StreamEnd): void {
+  onClosed(end: StreamEndReason): void {
     if (end.kind === "complete" || this.#isOver) return;
     // If response headers have arrived, the server may have processed the call, even if it later refuses the stream.
     const isUnprocessed = end.kind === "refused" && this.#reader === null;
@@ -240,13 +240,13 @@ export class ClientCall implements StreamListener {
 
   #handleTrailers(fields: readonly HeaderField[]): void {
     this.#trailers = fields;
-    const isCut = (this.#reader?.partialBytes ?? 0) > 0;
+    const isCut = (this.#reader?.partialRecordBytes ?? 0) > 0;
     this.#end({
       error: errorFromTrailers(fields) ?? (isCut ? TRUNCATED_RESPONSE : null),
       isUnprocessed: false,
     });
     // The server responded before the request was complete, so stop sending it.
-    if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
+    if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR_CODE.none, "answered");
   }
 
   /**
@@ -259,8 +259,8 @@ export class ClientCall implements StreamListener {
     const remainingMs = pacer.nextAckDueAtMs + this.#options.timeoutMs - performance.now();
     if (remainingMs <= 0) return false;
     if (this.isDrained) {
-      this.#pacerOffsetAtRequestEnd = Math.min(this.#pacerOffsetAtRequestEnd, pacer.sentBytes);
-      if (pacer.isAcked(this.#pacerOffsetAtRequestEnd)) this.#pacer = null;
+      this.#pacedBytesSentAtRequestEnd = Math.min(this.#pacedBytesSentAtRequestEnd, pacer.pacedBytesSent);
+      if (pacer.isAcked(this.#pacedBytesSentAtRequestEnd)) this.#pacer = null;
     }
     this.#deadlineTimer = setTimeout(() => this.#expire(), remainingMs);
     return true;
@@ -327,15 +327,15 @@ function errorFromHttpStatus(httpStatus: string): GrpcError {
 /** Returns the status of a call whose stream was reset (gRPC over HTTP/2, "Errors"). */
 function statusOfReset(code: number, isLate: boolean): number {
   switch (code) {
-    case ERROR.cancel:
+    case ERROR_CODE.cancel:
       // A cancellation after the deadline counts as a timeout: the server may cancel an expired call before the
       // client's timer fires.
       return isLate ? STATUS.deadlineExceeded : STATUS.cancelled;
-    case ERROR.refusedStream:
+    case ERROR_CODE.refusedStream:
       return STATUS.unavailable;
-    case ERROR.enhanceYourCalm:
+    case ERROR_CODE.enhanceYourCalm:
       return STATUS.resourceExhausted;
-    case ERROR.inadequateSecurity:
+    case ERROR_CODE.inadequateSecurity:
       return STATUS.permissionDenied;
     default:
       return STATUS.internal;

@@ -11,7 +11,7 @@ import type { ByteStream } from "../tcp-socket.ts";
  *   backend is down.
  * - "failed": any other reason, such as a timeout or a bad certificate.
  */
-export type IdleConnectionEnd = "closed" | "refused" | "failed";
+export type IdleConnectionEndReason = "closed" | "refused" | "failed";
 
 const HANDSHAKE_TIMEOUT_MS = 4000;
 /** PINGs at this interval keep proxies and NAT from dropping the connection. */
@@ -24,9 +24,9 @@ const STREAM_WINDOW_BYTES = 65_535;
  */
 export function monitorIdleConnection(
   socket: ByteStream,
-  onEnd: (end: IdleConnectionEnd) => void,
+  onEnd: (end: IdleConnectionEndReason) => void,
 ): () => void {
-  let end: IdleConnectionEnd | null = null;
+  let end: IdleConnectionEndReason | null = null;
   let isCancelled = false;
   // Register these listeners before the Http2Connection's, so that `end` is set when it calls `onClose`.
   socket.on("error", (error: Error) => (end ??= isConnectionRefusedError(error) ? "refused" : "failed"));

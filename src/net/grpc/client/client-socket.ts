@@ -40,22 +40,22 @@ const ALPN_PROTOCOLS = Buffer.from("\x02h2", "latin1");
 const PLAINTEXT_FALLBACK_TTL_MS = 1000;
 
 /** For each address, the `performance.now()` time until which it is dialed in plaintext. */
-const plaintextFallbackUntilMs = new Map<string, number>();
+const usePlaintextUntilMsByAddress = new Map<string, number>();
 
 /**
  * Opens a plaintext connection to "host:port". The host may be an IPv6 address in brackets, or a Unix socket path. Pass
  * the resolved `ip` for a host name, because Bun's own DNS lookup would block a thread that also syncs files.
  */
 export function openPlain(address: string, ip?: string): ByteStream {
-  const { host, port } = dialHostAndPort(address, ip);
+  const { host, port } = hostAndPortToDial(address, ip);
   return connectTcp(host, port);
 }
 
 /** Opens a TLS connection to `address`, at `ip` if given. The server's certificate must match the host in `address`. */
 export function openTls(address: string, tls: ClientTls, ip?: string): ByteStream {
-  if (tls.allowsPlain && performance.now() < (plaintextFallbackUntilMs.get(address) ?? 0))
+  if (tls.allowsPlain && performance.now() < (usePlaintextUntilMsByAddress.get(address) ?? 0))
     return openPlain(address, ip);
-  const { host, port } = dialHostAndPort(address, ip);
+  const { host, port } = hostAndPortToDial(address, ip);
   const certified = expectedCertificateHost(address);
   const options = {
     // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
@@ -66,10 +66,10 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
     // `serverCertificateError` verifies the certificate after the handshake instead.
     rejectUnauthorized: false,
   };
-  return connectTcp(host, port, { options: options as TLSOptions, handler: tlsHandler(address, tls) });
+  return connectTcp(host, port, { bunTlsOptions: options as TLSOptions, handler: tlsHandler(address, tls) });
 }
 
-function dialHostAndPort(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
+function hostAndPortToDial(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
   const { host, port } = splitAddress(localhostToIpv4(address));
   return { host: isIP(host) === 0 ? (ip ?? host) : host, port };
 }
@@ -87,7 +87,7 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   const fail = (connection: TcpSocket, error: Error): void => {
     if (connection.destroyed) return;
     if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
-      plaintextFallbackUntilMs.set(address, performance.now() + PLAINTEXT_FALLBACK_TTL_MS);
+      usePlaintextUntilMsByAddress.set(address, performance.now() + PLAINTEXT_FALLBACK_TTL_MS);
     else tls.onFailure?.(address, describeSocketError(error));
     connection.onError(new TlsError(error.message, { cause: error }));
   };

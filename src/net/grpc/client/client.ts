@@ -38,9 +38,9 @@ export class GrpcClient {
   #failedDialCount = 0;
   #backoffEndsAtMs = 0;
   /** Calls that wait for a connection or a free stream, with their method paths. */
-  readonly #waitingCalls = new Map<ClientCall, string>();
+  readonly #pathsOfCallsAwaitingStream = new Map<ClientCall, string>();
   readonly #onCallTimeout = (call: ClientCall): void => {
-    this.#waitingCalls.delete(call);
+    this.#pathsOfCallsAwaitingStream.delete(call);
     this.#replaceSilentConnection(call.sentAtMs);
   };
   #isClosed = false;
@@ -65,7 +65,7 @@ export class GrpcClient {
       this.#connection.startCall(call, path);
       return call;
     }
-    this.#waitingCalls.set(call, path);
+    this.#pathsOfCallsAwaitingStream.set(call, path);
     if (this.#connection === null) this.#connect();
     return call;
   }
@@ -75,13 +75,13 @@ export class GrpcClient {
    * ordinary call instead. That happens if the request is large or cannot be sent at once, or if the server has not
    * accepted a shared stream.
    */
-  tryMultiplexedCall(
+  tryCallOnSharedStream(
     path: string,
     request: Uint8Array | ByteChain,
     timeoutMs: number,
     done: UnaryCallback,
   ): boolean {
-    return this.#connection?.tryMultiplexedCall(path, request, timeoutMs, done) ?? false;
+    return this.#connection?.tryCallOnSharedStream(path, request, timeoutMs, done) ?? false;
   }
 
   /** Starts a dial if the client has no connection. */
@@ -93,7 +93,7 @@ export class GrpcClient {
    * Dials a replacement for `connection`, unless it has already been replaced. The replacement takes over once the
    * server has answered on it.
    */
-  replaceConnection(connection: ClientConnection): void {
+  dialReplacementFor(connection: ClientConnection): void {
     if (this.#connection === connection) this.#connect();
   }
 
@@ -144,13 +144,13 @@ export class GrpcClient {
   #retireConnection(connection: ClientConnection): void {
     if (this.#connection !== connection) return;
     this.#connection = null;
-    if (this.#waitingCalls.size > 0) this.#connect();
+    if (this.#pathsOfCallsAwaitingStream.size > 0) this.#connect();
   }
 
   #startWaitingCalls(): void {
-    for (const [call, path] of this.#waitingCalls) {
+    for (const [call, path] of this.#pathsOfCallsAwaitingStream) {
       if (this.#connection?.canOpenStream !== true) return;
-      this.#waitingCalls.delete(call);
+      this.#pathsOfCallsAwaitingStream.delete(call);
       if (!call.isOver) this.#connection.startCall(call, path);
     }
   }
@@ -163,8 +163,8 @@ export class GrpcClient {
   }
 
   #failWaitingCalls(message: string): void {
-    const waiting = [...this.#waitingCalls.keys()];
-    this.#waitingCalls.clear();
+    const waiting = [...this.#pathsOfCallsAwaitingStream.keys()];
+    this.#pathsOfCallsAwaitingStream.clear();
     for (const call of waiting) call.fail(new GrpcError(STATUS.unavailable, message));
   }
 

@@ -36,14 +36,14 @@ export interface ClientConnection {
   /** When bytes last arrived. */
   readonly lastReceivedAtMs: number;
   /** Whether the server has sent nothing since the last call started. */
-  readonly isSilentSinceLastCall: boolean;
+  readonly isServerSilentSinceLastCallBegan: boolean;
   /** Whether a request in flight is so large that a PING may wait behind it for seconds. */
-  readonly hasLargeRequest: boolean;
+  readonly hasLargeRequestInFlight: boolean;
   setOwner(user: ConnectionOwner): void;
   /** Starts a call on a new stream. `canOpenStream` must be true. */
   startCall(call: ClientCall, path: string): void;
   /** Sends a unary call on the method's shared stream. Returns false if the caller must make an ordinary call instead. */
-  tryMultiplexedCall(
+  tryCallOnSharedStream(
     path: string,
     request: Uint8Array | ByteChain,
     timeoutMs: number,

@@ -6,7 +6,7 @@ import { MAX_TIMER_MS } from "../../../base/time.ts";
 import type { Http2Connection } from "../http2/connection.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { LENGTH_PREFIX_BYTES } from "../message.ts";
-import { decodeError, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
+import { decodeErrorResponse, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import {
   ClientCall,
@@ -17,7 +17,7 @@ import {
 } from "./client-call.ts";
 
 const STREAM_CALL_OPTIONS: GrpcCallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED_HEADER, "1"]] };
-const SUCCESS: CallEnd = { error: null, isUnprocessed: false };
+const SUCCESSFUL_CALL_END: CallEnd = { error: null, isUnprocessed: false };
 /** Call ids wrap at 30 bits to stay unboxed integers. No call remains in flight long enough for its id to be reused. */
 const CALL_ID_MASK = 2 ** 30 - 1;
 /** A scratch buffer for the length prefix and the call id, shared by all calls. */
@@ -27,7 +27,7 @@ interface PendingCall {
   readonly id: number;
   readonly sentAtMs: number;
   readonly deadlineMs: number;
-  readonly done: UnaryCallback;
+  readonly onDone: UnaryCallback;
 }
 
 export class Multiplexer implements ResponseHandler {
@@ -81,11 +81,11 @@ export class Multiplexer implements ResponseHandler {
     this.#connection.refreshRttIfIdle();
     HEADER_SCRATCH.writeUInt32BE(CALL_ID_BYTES + request.length, 1);
     HEADER_SCRATCH.writeUInt32BE(id, LENGTH_PREFIX_BYTES);
-    if (!this.#stream.trySendUnqueued(HEADER_SCRATCH, request)) return false;
+    if (!this.#stream.trySendWithoutQueueing(HEADER_SCRATCH, request)) return false;
     const sentAtMs = performance.now();
     const deadlineMs = sentAtMs + timeoutMs;
     this.#nextId = (id + 1) & CALL_ID_MASK;
-    this.#pending.set(id, { id, sentAtMs, deadlineMs, done });
+    this.#pending.set(id, { id, sentAtMs, deadlineMs, onDone: done });
     this.#setIdle(false);
     if (deadlineMs < this.#timerFiresAtMs) this.#setDeadlineTimer(deadlineMs);
     return true;
@@ -111,8 +111,8 @@ export class Multiplexer implements ResponseHandler {
     if (call === undefined) return;
     const status = message.readUInt8(CALL_ID_BYTES);
     const content = sliceOrCopy(message, CALL_ID_BYTES + 1, message.length);
-    if (status === STATUS.ok) this.#finish(call, content, SUCCESS);
-    else this.#finish(call, null, { error: decodeError(status, content), isUnprocessed: false });
+    if (status === STATUS.ok) this.#finish(call, content, SUCCESSFUL_CALL_END);
+    else this.#finish(call, null, { error: decodeErrorResponse(status, content), isUnprocessed: false });
   }
 
   /** Fails all pending calls with an unknown outcome: whatever the stream's status, the server may have processed them. */
@@ -126,16 +126,16 @@ export class Multiplexer implements ResponseHandler {
 
   onDrained(): void {}
 
-  #finish({ id, done }: PendingCall, answer: Buffer | null, end: CallEnd): void {
+  #finish({ id, onDone }: PendingCall, answer: Buffer | null, end: CallEnd): void {
     if (this.#pending.get(id) === undefined) return;
     this.#pending.delete(id);
     if (this.#pending.size === 0 && this.#state === "open") this.#setIdle(true);
-    done(answer, end);
+    onDone(answer, end);
     if (this.#state === "closing") this.close();
   }
 
   #setIdle(isIdle: boolean): void {
-    this.#connection.idleStreamCount += Number(isIdle) - Number(this.#isIdle);
+    this.#connection.idleSharedStreamCount += Number(isIdle) - Number(this.#isIdle);
     this.#isIdle = isIdle;
   }
 

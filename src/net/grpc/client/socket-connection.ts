@@ -4,7 +4,7 @@ import { Http2Connection } from "../http2/connection.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
-import type { PaceListener } from "../http2/pacer.ts";
+import type { UploadProgressListener } from "../http2/pacer.ts";
 import { metadataFields } from "../metadata.ts";
 import { isConnectionRefusedError, TlsError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
@@ -31,7 +31,7 @@ export interface GrpcConnectionSettings {
    * If set, large requests are sent only as fast as the server reads them (pacer.ts). A call's timeout then restarts
    * whenever the server has read more data.
    */
-  readonly pace?: PaceListener | undefined;
+  readonly pace?: UploadProgressListener | undefined;
 }
 
 const STREAM_WINDOW_BYTES = 1024 * 1024;
@@ -98,11 +98,11 @@ export class SocketConnection implements ClientConnection {
     return this.#connection.lastReceivedAtMs;
   }
 
-  get isSilentSinceLastCall(): boolean {
+  get isServerSilentSinceLastCallBegan(): boolean {
     return this.#lastReceiveMsAtCallStart === this.lastReceivedAtMs;
   }
 
-  get hasLargeRequest(): boolean {
+  get hasLargeRequestInFlight(): boolean {
     return [...this.#connection.streams].some(
       ({ listener }) => listener instanceof ClientCall && listener.lastSentMessageBytes > LARGE_REQUEST_BYTES,
     );
@@ -118,7 +118,7 @@ export class SocketConnection implements ClientConnection {
     call.start(this.#connection, this.#requestHeadersFor(path));
   }
 
-  tryMultiplexedCall(
+  tryCallOnSharedStream(
     path: string,
     request: Uint8Array | ByteChain,
     timeoutMs: number,
@@ -127,7 +127,7 @@ export class SocketConnection implements ClientConnection {
     this.#lastReceiveMsAtCallStart = this.lastReceivedAtMs;
     const multiplexer = this.#multiplexers.get(path);
     if (multiplexer?.needsReplacement === false) return multiplexer.tryCall(request, timeoutMs, done);
-    this.#offerMultiplexing(path);
+    this.#offerSharedStream(path);
     return false;
   }
 
@@ -145,7 +145,7 @@ export class SocketConnection implements ClientConnection {
     this.#connection.close(reason);
   }
 
-  #offerMultiplexing(path: string): void {
+  #offerSharedStream(path: string): void {
     if (!this.canOpenStream || this.#owner === null) return;
     const fields = this.#requestHeadersFor(path);
     const multiplexer = new Multiplexer(

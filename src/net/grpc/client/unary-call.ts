@@ -12,19 +12,19 @@ export function sendUnaryRequest(
   done: UnaryCallback,
   began?: ResponseHandler["began"],
 ): ClientCall {
-  const call = client.call(path, options, new UnaryResponse(done, began));
+  const call = client.call(path, options, new UnaryResponseHandler(done, began));
   call.send(request, true);
   return call;
 }
 
-export class UnaryResponse implements ResponseHandler {
+export class UnaryResponseHandler implements ResponseHandler {
   readonly began: NonNullable<ResponseHandler["began"]>;
-  readonly #done: UnaryCallback;
+  readonly #onDone: UnaryCallback;
   #answer: Buffer | null = null;
 
   constructor(done: UnaryCallback, began: ResponseHandler["began"] = ignoreHeaders) {
     this.began = began;
-    this.#done = done;
+    this.#onDone = done;
   }
 
   onMessage(message: Buffer): void {
@@ -33,9 +33,9 @@ export class UnaryResponse implements ResponseHandler {
   }
 
   onCallEnded(end: CallEnd): void {
-    if (end.error !== null) this.#done(null, end);
-    else if (this.#answer === null) this.#done(null, { ...end, error: MISSING_RESPONSE_ERROR });
-    else this.#done(this.#answer, end);
+    if (end.error !== null) this.#onDone(null, end);
+    else if (this.#answer === null) this.#onDone(null, { ...end, error: MISSING_RESPONSE_ERROR });
+    else this.#onDone(this.#answer, end);
   }
 
   onDrained(): void {}

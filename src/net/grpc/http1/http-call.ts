@@ -2,14 +2,14 @@
 import { EventEmitter } from "node:events";
 import { CHUNK_OVERHEAD_BYTES } from "./http1-request.ts";
 import { streamResponseBody, type HttpHandler } from "./http1.ts";
-import { ERROR, StreamError } from "../http2/frame.ts";
+import { ERROR_CODE, StreamError } from "../http2/frame.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, headerValue, type RequestHead } from "../http2/request-head.ts";
 import type { Stream, StreamListener } from "../http2/stream.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-const NO_FIELDS: CacheableHeaders = [];
+const NO_HEADER_FIELDS: CacheableHeaders = [];
 
 /** Buffers one plain HTTP/2 request, passes it to the HTTP handler, and sends the response. */
 export class HttpCall extends EventEmitter implements StreamListener {
@@ -68,7 +68,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
     const length = headerValue(this.#head.fields, "content-length");
     if (length !== null && Number(length) !== this.#bodyBytes) {
       throw new StreamError(
-        ERROR.protocol,
+        ERROR_CODE.protocol,
         `content-length is ${length}, but the body has ${this.#bodyBytes}`,
       );
     }
@@ -100,7 +100,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
         return this.#stream.sendQueue.length === 0;
       });
       if (isComplete) this.#stream.sendData(NO_BODY, true);
-      else this.#stream.reset(ERROR.internal, "the answer has failed");
+      else this.#stream.reset(ERROR_CODE.internal, "the answer has failed");
     } else {
       const body = method === "HEAD" ? NO_BODY : Buffer.from(await response.arrayBuffer());
       this.#sendHeaders(response, body.length === 0);
@@ -112,7 +112,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
   #sendHeaders({ status, headers }: Response, isLast: boolean): void {
     const fields = [new HeaderField(":status", String(status))];
     for (const [name, value] of headers.entries()) fields.push(new HeaderField(name, value));
-    this.#stream.sendHeaders(NO_FIELDS, fields, isLast);
+    this.#stream.sendHeaders(NO_HEADER_FIELDS, fields, isLast);
   }
 }
 

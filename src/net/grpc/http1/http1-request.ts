@@ -52,13 +52,13 @@ export class RequestReader {
   /** The request line and headers, or null until they have fully arrived. */
   head: Http1RequestHead | null = null;
   /** The estimated memory that the request occupies so far, in bytes. */
-  heldBytes = 0;
+  estimatedMemoryBytes = 0;
   #state: ParserState = "head";
   /** The bytes received so far of an incomplete header section or line. */
   #partialLine = EMPTY_BUFFER;
   #chunks: Buffer[] = [];
-  #bodyBytes = 0;
-  #missingBytes = 0;
+  #declaredBodyBytesSoFar = 0;
+  #bytesLeftInBodyOrChunk = 0;
   #chunkFramingLineCount = 0;
   readonly #maxBodyBytes: number;
 
@@ -77,7 +77,7 @@ export class RequestReader {
    */
   read(arrived: Buffer): Buffer | null {
     const bytes = this.#partialLine.length === 0 ? arrived : Buffer.concat([this.#partialLine, arrived]);
-    this.heldBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
+    this.estimatedMemoryBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
     let at = 0;
     while (this.#state !== "complete") {
       const isData = this.#state === "body" || this.#state === "chunk";
@@ -88,15 +88,15 @@ export class RequestReader {
       }
       at = next;
     }
-    this.heldBytes -= bytes.length - at;
+    this.estimatedMemoryBytes -= bytes.length - at;
     return bytes.subarray(at);
   }
 
   #consumeBodyBytes(bytes: Buffer, at: number): number {
-    const end = Math.min(bytes.length, at + this.#missingBytes);
+    const end = Math.min(bytes.length, at + this.#bytesLeftInBodyOrChunk);
     if (end > at) this.#chunks.push(bytes.subarray(at, end));
-    this.#missingBytes -= end - at;
-    if (this.#missingBytes === 0) this.#state = this.#state === "body" ? "complete" : "chunkEnd";
+    this.#bytesLeftInBodyOrChunk -= end - at;
+    if (this.#bytesLeftInBodyOrChunk === 0) this.#state = this.#state === "body" ? "complete" : "chunkEnd";
     return end;
   }
 
@@ -131,10 +131,10 @@ export class RequestReader {
 
   #parseChunkFramingLine(line: string): void {
     this.#chunkFramingLineCount += 1;
-    this.heldBytes += CHUNK_OVERHEAD_BYTES;
+    this.estimatedMemoryBytes += CHUNK_OVERHEAD_BYTES;
     if (
       this.#chunkFramingLineCount > 2 * MAX_CHUNKS ||
-      this.heldBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_OVERHEAD_BYTES
+      this.estimatedMemoryBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_OVERHEAD_BYTES
     )
       throw new BadRequest(413, `the body has more than ${MAX_CHUNKS} chunks, or too much between them`);
     if (this.#state === "size") {
@@ -149,9 +149,9 @@ export class RequestReader {
 
   /** Prepares to read `byteLength` body bytes, and enforces the size limit. Returns false if the length is 0. */
   #expectBodyBytes(byteLength: number): boolean {
-    this.#missingBytes = byteLength;
-    this.#bodyBytes += byteLength;
-    if (this.#bodyBytes > this.#maxBodyBytes)
+    this.#bytesLeftInBodyOrChunk = byteLength;
+    this.#declaredBodyBytesSoFar += byteLength;
+    if (this.#declaredBodyBytesSoFar > this.#maxBodyBytes)
       throw new BadRequest(413, `the body has more than ${this.#maxBodyBytes} bytes`);
     return byteLength > 0;
   }

@@ -8,7 +8,7 @@ import type { ByteStream } from "../tcp-socket.ts";
  * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
  * three separate writes are cheaper than the copy.
  */
-const MAX_COPIED_CHUNK_BYTES = 64 * 1024;
+const MAX_CHUNK_BYTES_FOR_SINGLE_WRITE = 64 * 1024;
 
 /** A request that is not gRPC. */
 export interface HttpRequest {
@@ -51,7 +51,7 @@ const MAX_PIPELINED_BYTES = 64 * 1024;
 
 export interface Http1Options {
   readonly memory: MemoryAccount;
-  readonly handle: HttpHandler;
+  readonly handleRequest: HttpHandler;
   readonly maxBodyBytes: number;
   /** Schedules the connection to close after `delayMs`, replacing any earlier timeout. Null only cancels the timeout. */
   readonly setCloseTimeout: (delayMs: number | null) => void;
@@ -62,7 +62,7 @@ class Exchange extends EventEmitter {
   destroyed = false;
   heldBytes = 0;
   /** Whether the response is being streamed. */
-  isStreaming = false;
+  isStreamingResponse = false;
 }
 
 /** Serves the requests of one HTTP/1 connection, one at a time. */
@@ -104,7 +104,7 @@ export class Http1Connection {
     if (this.#exchange !== null) return this.#bufferPipelined(bytes);
     if (this.#reader === null) this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
     const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
-    const { heldBytes, head: earlierHead } = reader;
+    const { estimatedMemoryBytes, head: earlierHead } = reader;
     let rest: Buffer | null;
     try {
       rest = reader.read(bytes);
@@ -112,7 +112,7 @@ export class Http1Connection {
       if (!(error instanceof BadRequest)) throw error;
       return this.#refuse(error);
     }
-    this.#options.memory.charge(reader.heldBytes - heldBytes);
+    this.#options.memory.charge(reader.estimatedMemoryBytes - estimatedMemoryBytes);
     const { head } = reader;
     if (head === null) return;
     if (rest !== null) {
@@ -151,20 +151,20 @@ export class Http1Connection {
     this.#exchange?.emit("hangUp");
     if (this.#exchange === null) this.#end();
     // Abort a streamed response: an idle watch writes nothing, so it would never notice that its client is gone.
-    else if (this.#exchange.isStreaming) this.#socket.destroy();
+    else if (this.#exchange.isStreamingResponse) this.#socket.destroy();
     // A half-closed client may still be reading, so allow time for the response.
     else this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
   }
 
   async #serve(head: Http1RequestHead, reader: RequestReader): Promise<void> {
-    const { memory, handle, setCloseTimeout } = this.#options;
+    const { memory, handleRequest, setCloseTimeout } = this.#options;
     const exchange = (this.#exchange = new Exchange());
     const hold = (bytes: number): void => {
       if (exchange.destroyed) return;
       exchange.heldBytes += bytes;
       memory.charge(bytes);
     };
-    exchange.heldBytes = reader.heldBytes;
+    exchange.heldBytes = reader.estimatedMemoryBytes;
     setCloseTimeout(this.#isHalfClosedByClient ? REQUEST_TIMEOUT_MS : null);
     const onHangUp = (listener: () => void): void =>
       this.#isHalfClosedByClient ? listener() : void exchange.once("hangUp", listener);
@@ -176,7 +176,7 @@ export class Http1Connection {
       onHangUp,
       chargeMemory: hold,
     };
-    const keepsAlive = await this.#sendResponse(head, await handle(request), exchange);
+    const keepsAlive = await this.#sendResponse(head, await handleRequest(request), exchange);
     if (!keepsAlive) {
       this.#closeExchange();
       return this.#end();
@@ -214,14 +214,14 @@ export class Http1Connection {
       this.#write(head.method === "HEAD" ? start : Buffer.concat([start, body]));
       return keepsAlive;
     }
-    exchange.isStreaming = true;
+    exchange.isStreamingResponse = true;
     if (this.#isHalfClosedByClient) setImmediate(() => this.#socket.destroy());
     if (head.isHttp10) response.headers.delete("transfer-encoding");
     this.#write(encodeResponseHead(response, [connection]));
     const isComplete = await streamResponseBody(response, exchange, (chunk) =>
       head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
     );
-    exchange.isStreaming = false;
+    exchange.isStreamingResponse = false;
     // Let the client tell a complete body from a failed one. In HTTP/1.1, only a complete body gets the terminating
     // chunk. HTTP/1.0 has no chunks, so a failure resets the connection, although that can drop the last bytes sent.
     if (!isComplete && head.isHttp10) this.#socket.destroy();
@@ -259,7 +259,7 @@ export class Http1Connection {
 
   #writeChunk(chunk: Uint8Array): boolean {
     const parts = [Buffer.from(`${chunk.length.toString(16)}\r\n`), chunk, Buffer.from("\r\n")];
-    if (chunk.length <= MAX_COPIED_CHUNK_BYTES) return this.#write(Buffer.concat(parts));
+    if (chunk.length <= MAX_CHUNK_BYTES_FOR_SINGLE_WRITE) return this.#write(Buffer.concat(parts));
     return !parts.map((part) => this.#write(part)).includes(false);
   }
 

@@ -1,5 +1,5 @@
 /** The settings and callbacks of an HTTP/2 connection. */
-import type { TurnQueue } from "../server/turn-queue.ts";
+import type { FairScheduler } from "../server/turn-queue.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { LivenessOptions } from "./liveness.ts";
 import type { MemoryBudget } from "./memory-budget.ts";
@@ -9,7 +9,7 @@ export interface Http2ConnectionOptions extends LivenessOptions {
   readonly role: "server" | "client";
   readonly memory: MemoryBudget;
   /** Shares the event loop among connections. If absent, large reads and writes never yield. */
-  readonly turns?: TurnQueue;
+  readonly turns?: FairScheduler;
   /** Called when the connection is closed because the peer misbehaved or holds too much memory. */
   readonly onDropped?: (reason: string) => void;
   /** The initial receive window of each stream. */

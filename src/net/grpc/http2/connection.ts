@@ -13,9 +13,9 @@ import {
   checkFrame,
   checkPriority,
   ConnectionError,
-  ERROR,
+  ERROR_CODE,
   FLAG,
-  FRAME,
+  FRAME_TYPE,
   hasFlag,
   StreamError,
   withoutFramePadding,
@@ -26,11 +26,17 @@ import { HeaderCollector, MAX_HEADER_LIST_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./hpack/header-decoder.ts";
 import { Inbox } from "./inbox.ts";
 import { ReceiveWindow } from "./receive-window.ts";
-import { Liveness } from "./liveness.ts";
+import { LivenessMonitor } from "./liveness.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import { Outbox } from "./outbox.ts";
-import { applySettings, defaultPeerSettings, grownWindow, MAX_WINDOW_BYTES, SETTING } from "./settings.ts";
-import { COMPLETE, Stream, type StreamEnd, type StreamListener, type StreamOwner } from "./stream.ts";
+import { applySettings, defaultPeerSettings, grownWindow, MAX_WINDOW_BYTES, SETTING_ID } from "./settings.ts";
+import {
+  STREAM_COMPLETED,
+  Stream,
+  type StreamEndReason,
+  type StreamListener,
+  type StreamOwner,
+} from "./stream.ts";
 import { MAX_STREAM_ID, StreamTable } from "./stream-table.ts";
 
 /** The connection preface, which a client sends before its first frame (RFC 9113 §3.4). */
@@ -50,7 +56,7 @@ export class Http2Connection implements StreamOwner {
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
   /** How many open streams are idle multiplexer streams (client/multiplexer.ts). */
-  idleStreamCount = 0;
+  idleSharedStreamCount = 0;
   readonly #socket: ByteStream;
   readonly #options: Http2ConnectionOptions;
   readonly #inbox: Inbox;
@@ -58,10 +64,10 @@ export class Http2Connection implements StreamOwner {
   readonly #headerCollector = new HeaderCollector();
   readonly #decoder = new HeaderDecoder(MAX_HEADER_LIST_BYTES);
   readonly #floodGuard = new FloodGuard();
-  readonly #liveness: Liveness;
+  readonly #livenessMonitor: LivenessMonitor;
   readonly #peerSettings = defaultPeerSettings();
   readonly #streams: StreamTable;
-  #hasPeerSettings = false;
+  #hasReceivedPeerSettings = false;
   /** The highest accepted stream id. GOAWAY reports it, so that the client can safely retry later streams. */
   #lastAcceptedStreamId = 0;
   /** How many bytes of the client's connection preface have not arrived yet. */
@@ -77,11 +83,11 @@ export class Http2Connection implements StreamOwner {
     this.#streams = new StreamTable(isClient);
     // A connection that uses too much memory is closed with NO_ERROR. With ENHANCE_YOUR_CALM, clients would wrongly
     // assume that none of their calls had been processed.
-    this.memory = options.memory.openAccount((reason) => this.#drop(ERROR.none, reason));
+    this.memory = options.memory.openAccount((reason) => this.#drop(ERROR_CODE.none, reason));
     this.outbox = new Outbox(socket, this.#peerSettings, this.memory, options.turns ?? null, {
       onStreamEndSent: (stream) => this.#onLocalEnd(stream),
-      onSendProgress: () => this.#floodGuard.creditProgress(),
-      onBacklogOverflow: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
+      onSendProgress: () => this.#floodGuard.allowMoreFramesAfterSend(),
+      onBacklogOverflow: () => this.#drop(ERROR_CODE.enhanceYourCalm, "the peer does not read"),
     });
     this.receiveWindow = new ReceiveWindow(
       this.outbox,
@@ -94,11 +100,11 @@ export class Http2Connection implements StreamOwner {
       this.#parseFrames(bytes, at),
     );
     this.#prefaceBytesLeft = isClient ? 0 : PREFACE.length;
-    this.#liveness = new Liveness(
+    this.#livenessMonitor = new LivenessMonitor(
       // In-process connections have no handshake timeout: a delay only means that the CPU is busy.
       socket.isInternal === true ? { ...options, handshakeTimeoutMs: Infinity } : options,
       () => this.outbox.ping(),
-      (reason) => this.#end(ERROR.none, reason),
+      (reason) => this.#end(ERROR_CODE.none, reason),
     );
     this.#sendPreface(isClient);
     socket.on("data", (bytes: Buffer) => this.receive(bytes));
@@ -109,7 +115,7 @@ export class Http2Connection implements StreamOwner {
 
   /** When bytes last arrived, on the clock of `performance.now()`. */
   get lastReceivedAtMs(): number {
-    return this.#liveness.lastReceivedAtMs;
+    return this.#livenessMonitor.lastReceivedAtMs;
   }
 
   get streams(): Iterable<Stream> {
@@ -118,7 +124,9 @@ export class Http2Connection implements StreamOwner {
 
   /** Whether a client can open a new stream now. */
   get canOpenStream(): boolean {
-    return !this.#isDraining && this.#streams.size < this.#peerSettings.maxConcurrentStreams;
+    return (
+      !this.#isDraining && this.#streams.openOrStillHandledCount < this.#peerSettings.maxConcurrentStreams
+    );
   }
 
   /** Opens a stream; `canOpenStream` must be true. */
@@ -131,13 +139,13 @@ export class Http2Connection implements StreamOwner {
   }
 
   refreshRttIfIdle(): void {
-    if (this.#streams.size === this.idleStreamCount) this.outbox.pacer?.refreshRtt();
+    if (this.#streams.openOrStillHandledCount === this.idleSharedStreamCount) this.outbox.pacer?.refreshRtt();
   }
 
   /** Refuses new streams, and closes the connection when the open ones have ended. */
   drain(): void {
     if (this.#isDraining) return;
-    this.outbox.frames.goAway(this.#lastAcceptedStreamId, ERROR.none, "");
+    this.outbox.frames.appendGoAway(this.#lastAcceptedStreamId, ERROR_CODE.none, "");
     this.outbox.flushSoon();
     this.#startDraining();
   }
@@ -145,30 +153,31 @@ export class Http2Connection implements StreamOwner {
   /** Starts a graceful shutdown with two GOAWAY frames, so that streams already in transit are accepted (RFC 9113 §6.8). */
   announceDrain(): void {
     if (this.#isDraining) return;
-    this.outbox.frames.goAway(MAX_STREAM_ID, ERROR.none, "");
+    this.outbox.frames.appendGoAway(MAX_STREAM_ID, ERROR_CODE.none, "");
     this.outbox.ping(() => this.drain());
   }
 
   /** Closes the connection and all its streams. */
   close(reason: string): void {
-    this.#end(ERROR.none, reason);
+    this.#end(ERROR_CODE.none, reason);
   }
 
   /** Feeds received bytes to the connection. The socket's "data" events are already wired to this method. */
   receive(bytes: Buffer): void {
-    this.#liveness.onDataReceived();
+    this.#livenessMonitor.onDataReceived();
     this.#inbox.receive(bytes);
   }
 
   #parseFrames(bytes: Buffer, start: number): number {
     if (this.#isClosed) return bytes.length;
-    const partialBytes = this.#partialBytes;
+    const partialBytes = this.#partialFrameAndHeaderBytes;
     try {
-      const end = this.#reader.readSome(
+      const end = this.#reader.readSomeAndReturnOffset(
         bytes,
         this.#prefaceBytesLeft === 0 ? start : this.#readPreface(bytes),
       );
-      if (this.#partialBytes !== partialBytes) this.memory.charge(this.#partialBytes - partialBytes);
+      if (this.#partialFrameAndHeaderBytes !== partialBytes)
+        this.memory.charge(this.#partialFrameAndHeaderBytes - partialBytes);
       return end;
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
@@ -177,14 +186,14 @@ export class Http2Connection implements StreamOwner {
     }
   }
 
-  get #partialBytes(): number {
-    return this.#reader.partialBytes + this.#headerCollector.partialBytes;
+  get #partialFrameAndHeaderBytes(): number {
+    return this.#reader.partialRecordBytes + this.#headerCollector.partialHeaderBlockBytes;
   }
 
   // The implementation of StreamOwner.
 
   reset(stream: Stream, code: number, reason: string): void {
-    this.outbox.frames.resetStream(stream.id, code);
+    this.outbox.frames.appendResetStream(stream.id, code);
     this.outbox.flushSoon();
     this.#closeStream(stream, { kind: "reset", code, reason });
   }
@@ -197,7 +206,7 @@ export class Http2Connection implements StreamOwner {
 
   onHandlerFinished(stream: Stream): void {
     if (!stream.isClosed) return;
-    this.#streams.releaseLingeringHandler();
+    this.#streams.onHandlerFinishedAfterClose();
     this.memory.charge(-stream.chargedMemoryBytes);
   }
 
@@ -208,7 +217,7 @@ export class Http2Connection implements StreamOwner {
     const at = PREFACE.length - this.#prefaceBytesLeft;
     const byteLength = Math.min(this.#prefaceBytesLeft, bytes.length);
     if (bytes.compare(PREFACE, at, at + byteLength, 0, byteLength) !== 0) {
-      throw new ConnectionError(ERROR.protocol, "this is not HTTP/2");
+      throw new ConnectionError(ERROR_CODE.protocol, "this is not HTTP/2");
     }
     this.#prefaceBytesLeft -= byteLength;
     return byteLength;
@@ -219,8 +228,8 @@ export class Http2Connection implements StreamOwner {
     if (this.#isClosed) return;
     checkFrame(frame);
     this.#headerCollector.checkContinuationOrder(frame);
-    if (!this.#hasPeerSettings && (frame.type !== FRAME.settings || hasFlag(frame, FLAG.ack))) {
-      throw new ConnectionError(ERROR.protocol, "the first frame must be SETTINGS");
+    if (!this.#hasReceivedPeerSettings && (frame.type !== FRAME_TYPE.settings || hasFlag(frame, FLAG.ack))) {
+      throw new ConnectionError(ERROR_CODE.protocol, "the first frame must be SETTINGS");
     }
     try {
       this.#dispatch(frame);
@@ -232,26 +241,26 @@ export class Http2Connection implements StreamOwner {
 
   #dispatch(frame: Frame): void {
     switch (frame.type) {
-      case FRAME.data:
+      case FRAME_TYPE.data:
         return this.#handleData(frame);
-      case FRAME.headers:
+      case FRAME_TYPE.headers:
         return this.#handleHeaders(frame);
-      case FRAME.continuation:
+      case FRAME_TYPE.continuation:
         this.#floodGuard.chargeUselessFrames();
         return this.#handleHeaders(frame);
-      case FRAME.resetStream:
+      case FRAME_TYPE.resetStream:
         return this.#handleResetStream(frame);
-      case FRAME.settings:
+      case FRAME_TYPE.settings:
         return this.#handleSettings(frame);
-      case FRAME.ping:
+      case FRAME_TYPE.ping:
         return this.#handlePing(frame);
-      case FRAME.goAway:
+      case FRAME_TYPE.goAway:
         return this.#handleGoAway(frame);
-      case FRAME.windowUpdate:
+      case FRAME_TYPE.windowUpdate:
         return this.#handleWindowUpdate(frame);
-      case FRAME.pushPromise:
-        throw new ConnectionError(ERROR.protocol, "PUSH_PROMISE, which we do not allow");
-      case FRAME.priority:
+      case FRAME_TYPE.pushPromise:
+        throw new ConnectionError(ERROR_CODE.protocol, "PUSH_PROMISE, which we do not allow");
+      case FRAME_TYPE.priority:
         this.#floodGuard.chargeUselessFrames();
         return checkPriority(frame);
       default:
@@ -273,11 +282,11 @@ export class Http2Connection implements StreamOwner {
       if (this.#options.role === "client") return;
     }
     if (stream === undefined || stream.isRemoteEnded) {
-      throw new StreamError(ERROR.streamClosed, "data after the end of the stream");
+      throw new StreamError(ERROR_CODE.streamClosed, "data after the end of the stream");
     }
     stream.receiveWindowBytes -= byteLength;
     if (stream.receiveWindowBytes < -this.receiveWindow.allowedOverrunBytes) {
-      throw new StreamError(ERROR.flowControl, "more data than the window allows");
+      throw new StreamError(ERROR_CODE.flowControl, "more data than the window allows");
     }
     stream.isRemoteEnded = isLast;
     stream.listener?.onData(content.bytes, content.start, content.end, isLast);
@@ -294,10 +303,10 @@ export class Http2Connection implements StreamOwner {
     const stream = this.#streams.get(streamId) ?? this.#acceptPeerStream(streamId);
     if (stream === null) return;
     if (stream.isRemoteEnded)
-      throw new StreamError(ERROR.streamClosed, "headers after the end of the stream");
+      throw new StreamError(ERROR_CODE.streamClosed, "headers after the end of the stream");
     if (byteLength > MAX_HEADER_LIST_BYTES)
-      throw new StreamError(ERROR.enhanceYourCalm, "the headers are too large");
-    if (!isValid) throw new StreamError(ERROR.protocol, "an invalid header field");
+      throw new StreamError(ERROR_CODE.enhanceYourCalm, "the headers are too large");
+    if (!isValid) throw new StreamError(ERROR_CODE.protocol, "an invalid header field");
     stream.isRemoteEnded = isLast;
     stream.chargeMemory(byteLength);
     if (stream.listener === null) this.#options.accept?.(stream, fields, isLast);
@@ -312,9 +321,9 @@ export class Http2Connection implements StreamOwner {
       return null;
     }
     this.#streams.claimPeerStreamId(streamId);
-    if (this.#isDraining) throw new StreamError(ERROR.refusedStream, "the server is shutting down");
-    if (this.#streams.size >= this.#options.maxStreams) {
-      throw new StreamError(ERROR.refusedStream, "too many calls at once");
+    if (this.#isDraining) throw new StreamError(ERROR_CODE.refusedStream, "the server is shutting down");
+    if (this.#streams.openOrStillHandledCount >= this.#options.maxStreams) {
+      throw new StreamError(ERROR_CODE.refusedStream, "too many calls at once");
     }
     this.#lastAcceptedStreamId = streamId;
     return this.#addStream(streamId);
@@ -326,7 +335,7 @@ export class Http2Connection implements StreamOwner {
     if (stream === undefined) return this.#streams.checkWasOpened(streamId);
     const code = bytes.readUInt32BE(start);
     const reason = `the peer reset the stream with error code ${code}`;
-    const isRefused = code === ERROR.refusedStream;
+    const isRefused = code === ERROR_CODE.refusedStream;
     this.#closeStream(stream, isRefused ? { kind: "refused", reason } : { kind: "reset", code, reason });
   }
 
@@ -334,25 +343,25 @@ export class Http2Connection implements StreamOwner {
     this.#floodGuard.chargeUselessFrames();
     if (hasFlag(frame, FLAG.ack)) {
       if (frame.byteLength === 0) return;
-      throw new ConnectionError(ERROR.frameSize, "an acknowledgement of SETTINGS with a payload");
+      throw new ConnectionError(ERROR_CODE.frameSize, "an acknowledgement of SETTINGS with a payload");
     }
     const windowBefore = this.#peerSettings.initialWindowBytes;
     applySettings(this.#peerSettings, frame.payload);
     this.outbox.onPeerSettingsChanged();
-    this.outbox.frames.appendFrame(FRAME.settings, FLAG.ack, 0, NO_PAYLOAD);
+    this.outbox.frames.appendFrame(FRAME_TYPE.settings, FLAG.ack, 0, NO_PAYLOAD);
     this.outbox.flushSoon();
     // The new window applies to open streams, too (RFC 9113 §6.9.2).
     const growth = this.#peerSettings.initialWindowBytes - windowBefore;
     if (growth !== 0) {
-      this.#floodGuard.chargeStreamUpdates(this.#streams.size);
+      this.#floodGuard.chargeForUpdatingStreams(this.#streams.openOrStillHandledCount);
       for (const stream of this.#streams) {
         stream.sendWindowBytes = grownWindow(stream.sendWindowBytes, growth);
       }
       this.outbox.scheduleAll(this.#streams);
     }
-    if (this.#hasPeerSettings) return;
-    this.#hasPeerSettings = true;
-    this.#liveness.onHandshakeDone();
+    if (this.#hasReceivedPeerSettings) return;
+    this.#hasReceivedPeerSettings = true;
+    this.#livenessMonitor.onHandshakeDone();
     this.#options.onReady?.();
   }
 
@@ -363,7 +372,7 @@ export class Http2Connection implements StreamOwner {
   }
 
   #handleGoAway({ payload }: Frame): void {
-    if (payload.length < 8) throw new ConnectionError(ERROR.frameSize, "GOAWAY of a wrong size");
+    if (payload.length < 8) throw new ConnectionError(ERROR_CODE.frameSize, "GOAWAY of a wrong size");
     this.#floodGuard.chargeUselessFrames();
     const lastStreamId = payload.readUInt32BE(0) & 0x7fff_ffff;
     this.#startDraining();
@@ -378,16 +387,16 @@ export class Http2Connection implements StreamOwner {
     const increment = bytes.readUInt32BE(start) & 0x7fff_ffff;
     if (increment < MIN_USEFUL_FRAME_BYTES) this.#floodGuard.chargeUselessFrames();
     if (streamId === 0) {
-      if (increment === 0) throw new ConnectionError(ERROR.protocol, "WINDOW_UPDATE of 0");
+      if (increment === 0) throw new ConnectionError(ERROR_CODE.protocol, "WINDOW_UPDATE of 0");
       return this.outbox.growWindow(increment, this.#streams);
     }
     const stream = this.#streams.get(streamId);
     // Ignore a WINDOW_UPDATE that the peer sent before it learned that the stream was closed.
     if (stream === undefined) return this.#streams.checkWasOpened(streamId);
-    if (increment === 0) throw new StreamError(ERROR.protocol, "WINDOW_UPDATE of 0");
+    if (increment === 0) throw new StreamError(ERROR_CODE.protocol, "WINDOW_UPDATE of 0");
     stream.sendWindowBytes += increment;
     if (stream.sendWindowBytes > MAX_WINDOW_BYTES)
-      throw new StreamError(ERROR.flowControl, "the window is too large");
+      throw new StreamError(ERROR_CODE.flowControl, "the window is too large");
     if (stream.sendQueue.length > 0) this.outbox.scheduleStream(stream);
   }
 
@@ -396,11 +405,11 @@ export class Http2Connection implements StreamOwner {
   #sendPreface(isClient: boolean): void {
     const { frames } = this.outbox;
     if (isClient) frames.appendBytes(PREFACE);
-    frames.settings([
-      [SETTING.enablePush, 0],
-      [SETTING.maxConcurrentStreams, this.#options.maxStreams],
-      [SETTING.initialWindowBytes, this.#options.streamWindowBytes],
-      [SETTING.maxHeaderListBytes, MAX_HEADER_LIST_BYTES],
+    frames.appendSettings([
+      [SETTING_ID.enablePush, 0],
+      [SETTING_ID.maxConcurrentStreams, this.#options.maxStreams],
+      [SETTING_ID.initialWindowBytes, this.#options.streamWindowBytes],
+      [SETTING_ID.maxHeaderListBytes, MAX_HEADER_LIST_BYTES],
     ]);
     this.receiveWindow.onDataReceived(0);
   }
@@ -417,41 +426,41 @@ export class Http2Connection implements StreamOwner {
     this.#floodGuard.chargeUselessFrames();
     const stream = this.#streams.get(streamId);
     if (stream !== undefined) return this.reset(stream, code, message);
-    this.outbox.frames.resetStream(streamId, code);
+    this.outbox.frames.appendResetStream(streamId, code);
     this.outbox.flushSoon();
   }
 
   #onLocalEnd(stream: Stream): void {
     stream.isLocalEnded = true;
-    this.#floodGuard.creditProgress();
+    this.#floodGuard.allowMoreFramesAfterSend();
     if (this.#options.role === "server" && !stream.isRemoteEnded) {
       // The response is complete, so tell the client to stop sending its request (RFC 9113 §8.1).
-      this.outbox.frames.resetStream(stream.id, ERROR.none);
-      this.#closeStream(stream, COMPLETE);
+      this.outbox.frames.appendResetStream(stream.id, ERROR_CODE.none);
+      this.#closeStream(stream, STREAM_COMPLETED);
     } else {
       this.#closeIfComplete(stream);
     }
   }
 
   #closeIfComplete(stream: Stream): void {
-    if (stream.isLocalEnded && stream.isRemoteEnded) this.#closeStream(stream, COMPLETE);
+    if (stream.isLocalEnded && stream.isRemoteEnded) this.#closeStream(stream, STREAM_COMPLETED);
   }
 
-  #closeStream(stream: Stream, end: StreamEnd): void {
+  #closeStream(stream: Stream, end: StreamEndReason): void {
     if (stream.isClosed) return;
     stream.close();
     this.#streams.remove(stream);
     if (!stream.isHandlerRunning) this.memory.charge(-stream.chargedMemoryBytes);
     stream.listener?.onClosed(end);
     this.#options.onStreamFreed?.();
-    if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, SHUTDOWN_REASON);
+    if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR_CODE.none, SHUTDOWN_REASON);
   }
 
   #startDraining(): void {
     if (this.#isDraining) return;
     this.#isDraining = true;
     this.#options.onDraining?.();
-    if (this.#streams.isEmpty) this.#end(ERROR.none, SHUTDOWN_REASON);
+    if (this.#streams.isEmpty) this.#end(ERROR_CODE.none, SHUTDOWN_REASON);
   }
 
   #drop(code: number, reason: string): void {
@@ -463,8 +472,8 @@ export class Http2Connection implements StreamOwner {
   #end(code: number | null, reason: string): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    this.#liveness.close();
-    if (code !== null) this.outbox.frames.goAway(this.#lastAcceptedStreamId, code, reason);
+    this.#livenessMonitor.close();
+    if (code !== null) this.outbox.frames.appendGoAway(this.#lastAcceptedStreamId, code, reason);
     this.#startDraining();
     for (const stream of this.#streams) this.#closeStream(stream, { kind: "lost", reason });
     this.memory.close();

@@ -1,4 +1,4 @@
-import { ConnectionError, ERROR } from "./frame.ts";
+import { ConnectionError, ERROR_CODE } from "./frame.ts";
 
 /**
  * The rate limit, per connection, on frames that carry no useful data, such as PING and RST_STREAM. A frame takes a few
@@ -12,10 +12,10 @@ const MAX_USELESS_FRAMES_PER_SECOND = 10_000;
  * Each time data is sent, the peer may send this many more control frames without counting as a flood. grpc-go answers
  * most data with a PING and a WINDOW_UPDATE.
  */
-const FRAMES_FORGIVEN_PER_SEND = 4;
+const USELESS_FRAMES_ALLOWED_PER_SEND = 4;
 
 /** Updating this many streams counts as one frame towards the flood limit, because it takes about as long. */
-const STREAM_UPDATES_PER_USELESS_FRAME = 16;
+const STREAM_UPDATES_CHARGED_AS_ONE_FRAME = 16;
 
 /** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */
 export const MIN_USEFUL_FRAME_BYTES = 1024;
@@ -46,19 +46,19 @@ export class FloodGuard {
     );
     this.#lastDecayAtMs = nowMs;
     if (this.#uselessFrameCount > MAX_USELESS_FRAME_BURST)
-      throw new ConnectionError(ERROR.enhanceYourCalm, "too many useless frames");
+      throw new ConnectionError(ERROR_CODE.enhanceYourCalm, "too many useless frames");
   }
 
   /**
    * Counts the work of updating `streams` streams towards the flood limit. One SETTINGS frame can update every open
    * stream. Throws ConnectionError if the limit is exceeded.
    */
-  chargeStreamUpdates(streams: number): void {
-    this.chargeUselessFrames(streams / STREAM_UPDATES_PER_USELESS_FRAME);
+  chargeForUpdatingStreams(streams: number): void {
+    this.chargeUselessFrames(streams / STREAM_UPDATES_CHARGED_AS_ONE_FRAME);
   }
 
   /** Lowers the flood count. Call it when the connection has sent useful data or finished sending on a stream. */
-  creditProgress(): void {
-    this.#uselessFrameCount = Math.max(0, this.#uselessFrameCount - FRAMES_FORGIVEN_PER_SEND);
+  allowMoreFramesAfterSend(): void {
+    this.#uselessFrameCount = Math.max(0, this.#uselessFrameCount - USELESS_FRAMES_ALLOWED_PER_SEND);
   }
 }

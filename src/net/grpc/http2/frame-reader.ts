@@ -1,14 +1,14 @@
-import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR, Frame, FRAME_HEADER_BYTES } from "./frame.ts";
-import { RecordReader } from "./record-reader.ts";
+import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR_CODE, Frame, FRAME_HEADER_BYTES } from "./frame.ts";
+import { LengthPrefixedRecordReader } from "./record-reader.ts";
 
 const HTTP1_RESPONSE_MESSAGE =
   "the port answers with HTTP/1: check the address, and that any proxy forwards TCP or HTTP/2";
 
-/** One call of `readSome` parses about this many bytes at most, which is a few hundred small gRPC calls. */
+/** One call of `readSomeAndReturnOffset` parses about this many bytes at most, which is a few hundred small gRPC calls. */
 const MAX_PARSE_STEP_BYTES = 32 * 1024;
 
 /** Cuts the bytes of a connection into frames. */
-export class FrameReader extends RecordReader {
+export class FrameReader extends LengthPrefixedRecordReader {
   readonly #onFrame: (frame: Frame) => void;
 
   constructor(onFrame: (frame: Frame) => void) {
@@ -20,7 +20,7 @@ export class FrameReader extends RecordReader {
    * Parses up to about MAX_PARSE_STEP_BYTES from `start`, and returns the offset at which it stopped. It stops at a
    * frame boundary if possible, because a partial frame must be copied.
    */
-  readSome(bytes: Buffer, start: number): number {
+  readSomeAndReturnOffset(bytes: Buffer, start: number): number {
     let end = bytes.length;
     if (end - start > MAX_PARSE_STEP_BYTES) {
       let at = start + this.missingBytes;
@@ -33,12 +33,12 @@ export class FrameReader extends RecordReader {
     return end;
   }
 
-  protected recordLengthAt(bytes: Buffer, at: number): number {
+  protected lengthOfRecordAt(bytes: Buffer, at: number): number {
     const payloadBytes = bytes.readUInt32BE(at) >>> 8;
     if (payloadBytes > DEFAULT_MAX_FRAME_BYTES) {
       const isHttp1 = bytes.toString("latin1", at, at + 4) === "HTTP";
       throw new ConnectionError(
-        ERROR.frameSize,
+        ERROR_CODE.frameSize,
         isHttp1 ? HTTP1_RESPONSE_MESSAGE : `a frame of ${payloadBytes} bytes`,
       );
     }

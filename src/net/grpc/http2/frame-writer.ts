@@ -1,7 +1,7 @@
 import { ByteChain } from "../../../base/byte-chain.ts";
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
+import { FLAG, FRAME_TYPE, FRAME_HEADER_BYTES } from "./frame.ts";
 
 /** The smallest write buffer, enough for a few small responses. Larger buffers take measurably longer to allocate. */
 const MIN_CAPACITY_BYTES = 256;
@@ -64,73 +64,73 @@ export class FrameWriter {
 
   /** Reserves capacity for `byteLength` more bytes, to avoid repeated copies as the buffer grows. */
   reserve(byteLength: number): void {
-    this.#length = this.#grow(byteLength);
+    this.#length = this.#extendAndReturnOffset(byteLength);
   }
 
   appendBytes(bytes: Uint8Array): void {
-    const at = this.#grow(bytes.length);
+    const at = this.#extendAndReturnOffset(bytes.length);
     this.#bytes.set(bytes, at);
   }
 
   appendFrame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
-    this.#copy(payload, this.#writeHeader(type, flags, streamId, payload.length));
+    this.#copyIntoBuffer(payload, this.#writeHeader(type, flags, streamId, payload.length));
   }
 
   /** Writes a DATA frame whose payload has two parts. */
-  data(streamId: number, head: Uint8Array, rest: Uint8Array | ByteChain): void {
-    const at = this.#writeHeader(FRAME.data, 0, streamId, head.length + rest.length);
-    this.#copy(head, at);
+  appendData(streamId: number, head: Uint8Array, rest: Uint8Array | ByteChain): void {
+    const at = this.#writeHeader(FRAME_TYPE.data, 0, streamId, head.length + rest.length);
+    this.#copyIntoBuffer(head, at);
     if (rest instanceof ByteChain) rest.copy(this.#bytes, at + head.length, 0, rest.length);
-    else this.#copy(rest, at + head.length);
+    else this.#copyIntoBuffer(rest, at + head.length);
   }
 
   /** Writes a DATA frame with `content[start..end)`. */
-  dataSlice(
+  appendDataSlice(
     flags: number,
     streamId: number,
     content: Uint8Array | ByteChain,
     start: number,
     end: number,
   ): void {
-    const at = this.#writeHeader(FRAME.data, flags, streamId, end - start);
+    const at = this.#writeHeader(FRAME_TYPE.data, flags, streamId, end - start);
     if (content instanceof ByteChain) content.copy(this.#bytes, at, start, end);
-    else this.#copy(end - start === content.length ? content : content.subarray(start, end), at);
+    else this.#copyIntoBuffer(end - start === content.length ? content : content.subarray(start, end), at);
   }
 
   /** Writes a HEADERS frame, and CONTINUATION frames for what exceeds `maxFrameBytes`. */
-  headers(streamId: number, block: Uint8Array, endStream: boolean, maxFrameBytes: number): void {
+  appendHeaders(streamId: number, block: Uint8Array, endStream: boolean, maxFrameBytes: number): void {
     const endFlag = endStream ? FLAG.endStream : 0;
     if (block.length <= maxFrameBytes) {
-      this.appendFrame(FRAME.headers, endFlag | FLAG.endHeaders, streamId, block);
+      this.appendFrame(FRAME_TYPE.headers, endFlag | FLAG.endHeaders, streamId, block);
       return;
     }
-    this.appendFrame(FRAME.headers, endFlag, streamId, block.subarray(0, maxFrameBytes));
+    this.appendFrame(FRAME_TYPE.headers, endFlag, streamId, block.subarray(0, maxFrameBytes));
     for (let at = maxFrameBytes; at < block.length; at += maxFrameBytes) {
       const part = block.subarray(at, at + maxFrameBytes);
       const flags = at + part.length === block.length ? FLAG.endHeaders : 0;
-      this.appendFrame(FRAME.continuation, flags, streamId, part);
+      this.appendFrame(FRAME_TYPE.continuation, flags, streamId, part);
     }
   }
 
-  resetStream(streamId: number, code: number): void {
-    this.#writeUint32Frame(FRAME.resetStream, streamId, code);
+  appendResetStream(streamId: number, code: number): void {
+    this.#writeUint32Frame(FRAME_TYPE.resetStream, streamId, code);
   }
 
-  windowUpdate(streamId: number, increment: number): void {
-    this.#writeUint32Frame(FRAME.windowUpdate, streamId, increment);
+  appendWindowUpdate(streamId: number, increment: number): void {
+    this.#writeUint32Frame(FRAME_TYPE.windowUpdate, streamId, increment);
   }
 
-  goAway(lastStreamId: number, code: number, reason: string): void {
+  appendGoAway(lastStreamId: number, code: number, reason: string): void {
     const text = Buffer.from(reason);
-    const at = this.#writeHeader(FRAME.goAway, 0, 0, 8 + text.length);
+    const at = this.#writeHeader(FRAME_TYPE.goAway, 0, 0, 8 + text.length);
     this.#bytes.writeUInt32BE(lastStreamId, at);
     this.#bytes.writeUInt32BE(code, at + 4);
     this.#bytes.set(text, at + 8);
   }
 
   /** Each setting is an identifier and its value (RFC 9113 §6.5.1). */
-  settings(settings: readonly (readonly [id: number, value: number])[]): void {
-    let at = this.#writeHeader(FRAME.settings, 0, 0, 6 * settings.length);
+  appendSettings(settings: readonly (readonly [id: number, value: number])[]): void {
+    let at = this.#writeHeader(FRAME_TYPE.settings, 0, 0, 6 * settings.length);
     for (const [id, value] of settings) {
       this.#bytes.writeUInt16BE(id, at);
       this.#bytes.writeUInt32BE(value, at + 2);
@@ -138,7 +138,7 @@ export class FrameWriter {
     }
   }
 
-  #copy(source: Uint8Array, at: number): void {
+  #copyIntoBuffer(source: Uint8Array, at: number): void {
     const bytes = this.#bytes;
     // Most HPACK header blocks are one or two bytes long. For so few bytes, a loop is faster than `set`.
     if (source.length > 16) bytes.set(source, at);
@@ -152,7 +152,7 @@ export class FrameWriter {
 
   /** Appends a frame header and space for the payload. Returns the payload's offset. */
   #writeHeader(type: number, flags: number, streamId: number, payloadBytes: number): number {
-    const at = this.#grow(FRAME_HEADER_BYTES + payloadBytes);
+    const at = this.#extendAndReturnOffset(FRAME_HEADER_BYTES + payloadBytes);
     const bytes = this.#bytes;
     bytes.writeUInt32BE(payloadBytes * 256 + type, at);
     bytes[at + 4] = flags;
@@ -161,7 +161,7 @@ export class FrameWriter {
   }
 
   /** Extends the buffer by `byteLength` bytes, and returns their offset. */
-  #grow(byteLength: number): number {
+  #extendAndReturnOffset(byteLength: number): number {
     const at = this.#length;
     this.#length += byteLength;
     if (this.#length > this.#bytes.length) this.#reallocate(at);

@@ -10,7 +10,7 @@ export const FRAME_HEADER_BYTES = 9;
 /** The frame payload size that every endpoint must accept. RaftKV never advertises a larger one. */
 export const DEFAULT_MAX_FRAME_BYTES = 16_384;
 
-export const FRAME = {
+export const FRAME_TYPE = {
   data: 0,
   headers: 1,
   priority: 2,
@@ -27,7 +27,7 @@ export const FRAME = {
 export const FLAG = { endStream: 0x1, ack: 0x1, endHeaders: 0x4, padded: 0x8, priority: 0x20 } as const;
 
 /** HTTP/2 error codes (RFC 9113 §7). */
-export const ERROR = {
+export const ERROR_CODE = {
   none: 0,
   protocol: 1,
   internal: 2,
@@ -106,31 +106,35 @@ export function hasFlag({ flags }: Frame, flag: number): boolean {
 
 /** The frame types that require a non-zero stream id. */
 const STREAM_FRAME_TYPES: ReadonlySet<number> = new Set([
-  FRAME.data,
-  FRAME.headers,
-  FRAME.priority,
-  FRAME.resetStream,
-  FRAME.continuation,
+  FRAME_TYPE.data,
+  FRAME_TYPE.headers,
+  FRAME_TYPE.priority,
+  FRAME_TYPE.resetStream,
+  FRAME_TYPE.continuation,
 ]);
-const CONNECTION_FRAME_TYPES: ReadonlySet<number> = new Set([FRAME.settings, FRAME.ping, FRAME.goAway]);
+const CONNECTION_FRAME_TYPES: ReadonlySet<number> = new Set([
+  FRAME_TYPE.settings,
+  FRAME_TYPE.ping,
+  FRAME_TYPE.goAway,
+]);
 
-const PRIORITY_BYTES = 5;
+const PRIORITY_FIELDS_SIZE_BYTES = 5;
 
 /** The payload size of each fixed-size frame type. */
 const FIXED_PAYLOAD_SIZES: ReadonlyMap<number, number> = new Map([
-  [FRAME.priority, PRIORITY_BYTES],
-  [FRAME.resetStream, 4],
-  [FRAME.ping, 8],
-  [FRAME.windowUpdate, 4],
+  [FRAME_TYPE.priority, PRIORITY_FIELDS_SIZE_BYTES],
+  [FRAME_TYPE.resetStream, 4],
+  [FRAME_TYPE.ping, 8],
+  [FRAME_TYPE.windowUpdate, 4],
 ]);
 
 /** Throws ConnectionError if a frame of this type cannot have this stream id or payload size (RFC 9113 §6). */
 export function checkFrame({ type, streamId, byteLength }: Frame): void {
   if (streamId === 0 ? STREAM_FRAME_TYPES.has(type) : CONNECTION_FRAME_TYPES.has(type)) {
-    throw new ConnectionError(ERROR.protocol, `frame type ${type} on stream ${streamId}`);
+    throw new ConnectionError(ERROR_CODE.protocol, `frame type ${type} on stream ${streamId}`);
   }
   if (byteLength !== (FIXED_PAYLOAD_SIZES.get(type) ?? byteLength)) {
-    throw new ConnectionError(ERROR.frameSize, `frame type ${type} with ${byteLength} bytes`);
+    throw new ConnectionError(ERROR_CODE.frameSize, `frame type ${type} with ${byteLength} bytes`);
   }
 }
 
@@ -142,7 +146,7 @@ export function withoutFramePadding(frame: Frame): Frame {
   if (!hasFlag(frame, FLAG.padded)) return frame;
   const { bytes, start, end, byteLength } = frame;
   const padding = byteLength === 0 ? 0 : (bytes[start] ?? 0);
-  if (padding >= byteLength) throw new ConnectionError(ERROR.protocol, "more padding than payload");
+  if (padding >= byteLength) throw new ConnectionError(ERROR_CODE.protocol, "more padding than payload");
   return frame.withPayload(bytes, start + 1, end - padding);
 }
 
@@ -151,7 +155,7 @@ export function withoutPriority(frame: Frame): Frame {
   const content = withoutFramePadding(frame);
   if (!hasFlag(frame, FLAG.priority)) return content;
   checkPriority(content);
-  return content.withPayload(content.bytes, content.start + PRIORITY_BYTES, content.end);
+  return content.withPayload(content.bytes, content.start + PRIORITY_FIELDS_SIZE_BYTES, content.end);
 }
 
 /**
@@ -159,8 +163,9 @@ export function withoutPriority(frame: Frame): Frame {
  * Layout: the stream that this one depends on (4 bytes, of which the first bit is a flag), weight (1 byte).
  */
 export function checkPriority({ streamId, bytes, start, byteLength }: Frame): void {
-  if (byteLength < PRIORITY_BYTES) throw new ConnectionError(ERROR.frameSize, "HEADERS with half a priority");
+  if (byteLength < PRIORITY_FIELDS_SIZE_BYTES)
+    throw new ConnectionError(ERROR_CODE.frameSize, "HEADERS with half a priority");
   if ((bytes.readUInt32BE(start) & 0x7fff_ffff) === streamId) {
-    throw new ConnectionError(ERROR.protocol, "a stream that depends on itself");
+    throw new ConnectionError(ERROR_CODE.protocol, "a stream that depends on itself");
   }
 }

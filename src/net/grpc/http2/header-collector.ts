@@ -1,4 +1,12 @@
-import { ConnectionError, ERROR, FLAG, FRAME, hasFlag, withoutPriority, type Frame } from "./frame.ts";
+import {
+  ConnectionError,
+  ERROR_CODE,
+  FLAG,
+  FRAME_TYPE,
+  hasFlag,
+  withoutPriority,
+  type Frame,
+} from "./frame.ts";
 
 /** The size limit on a request's headers, compressed or not. It matches the default of gRPC's C core. */
 export const MAX_HEADER_LIST_BYTES = 16 * 1024;
@@ -9,15 +17,18 @@ export class HeaderCollector {
   #partialBlock: Frame | null = null;
 
   /** The number of bytes buffered for an incomplete header block. */
-  get partialBytes(): number {
+  get partialHeaderBlockBytes(): number {
     return this.#partialBlock?.byteLength ?? 0;
   }
 
   /** Throws ConnectionError if the frame is an unexpected CONTINUATION, or if it interrupts an incomplete header block. */
   checkContinuationOrder({ type, streamId }: Frame): void {
     const expectedId = this.#partialBlock?.streamId ?? null;
-    if (expectedId !== (type === FRAME.continuation ? streamId : null)) {
-      throw new ConnectionError(ERROR.protocol, "CONTINUATION is missing, or does not continue anything");
+    if (expectedId !== (type === FRAME_TYPE.continuation ? streamId : null)) {
+      throw new ConnectionError(
+        ERROR_CODE.protocol,
+        "CONTINUATION is missing, or does not continue anything",
+      );
     }
   }
 
@@ -40,7 +51,10 @@ export class HeaderCollector {
 
 function appendContinuation(partial: Frame, next: Frame): Frame {
   if (partial.byteLength + next.byteLength > MAX_HEADER_LIST_BYTES) {
-    throw new ConnectionError(ERROR.enhanceYourCalm, `headers of more than ${MAX_HEADER_LIST_BYTES} bytes`);
+    throw new ConnectionError(
+      ERROR_CODE.enhanceYourCalm,
+      `headers of more than ${MAX_HEADER_LIST_BYTES} bytes`,
+    );
   }
   return partial.withPayload(Buffer.concat([partial.payload, next.payload]));
 }

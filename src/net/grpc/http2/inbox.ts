@@ -1,5 +1,5 @@
 import type { ByteStream } from "../tcp-socket.ts";
-import type { Task, TurnQueue } from "../server/turn-queue.ts";
+import type { Task, FairScheduler } from "../server/turn-queue.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 
 /** Parses frames from `start` for a few milliseconds at most. Returns the offset of the first unparsed byte. */
@@ -12,7 +12,7 @@ export type ParseFrames = (bytes: Buffer, start: number) => number;
  */
 export class Inbox implements Task {
   readonly #socket: ByteStream;
-  readonly #scheduler: TurnQueue | null;
+  readonly #scheduler: FairScheduler | null;
   readonly #memory: MemoryAccount;
   readonly #parseFrames: ParseFrames;
   readonly #unparsedBuffers: Buffer[] = [];
@@ -24,7 +24,7 @@ export class Inbox implements Task {
    * `turns` is the scheduler that shares CPU time between connections. If it is null, incoming bytes are parsed without
    * yielding.
    */
-  constructor(socket: ByteStream, turns: TurnQueue | null, memory: MemoryAccount, readSome: ParseFrames) {
+  constructor(socket: ByteStream, turns: FairScheduler | null, memory: MemoryAccount, readSome: ParseFrames) {
     this.#socket = socket;
     this.#scheduler = turns;
     this.#memory = memory;
@@ -68,7 +68,7 @@ export class Inbox implements Task {
     do at = this.#parseFrames(bytes, at);
     while (
       at < bytes.length &&
-      (this.#scheduler === null || this.#memory.hasPriority || this.#scheduler.canRunNow)
+      (this.#scheduler === null || this.#memory.isHighPriorityConnection || this.#scheduler.canRunNow)
     );
     return at;
   }

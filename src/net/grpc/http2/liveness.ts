@@ -9,7 +9,7 @@ export interface LivenessOptions {
 }
 
 /** Detects a dead peer with a handshake timeout and keepalive PINGs. */
-export class Liveness {
+export class LivenessMonitor {
   readonly #keepaliveIntervalMs: number;
   readonly #ping: () => void;
   readonly #closeConnection: (reason: string) => void;

@@ -6,7 +6,7 @@ const MEBIBYTE = 1024 * 1024;
  * How long a memory reservation can block other clients when its own client stops sending or reading in the middle of a
  * message.
  */
-const RESERVATION_TIMEOUT_MS = 500;
+const GRANTED_RESERVATION_TIMEOUT_MS = 500;
 
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
@@ -29,12 +29,12 @@ export class MemoryBudget {
   readonly decompressionMemory = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
     perClientBytes: 4 * MEBIBYTE,
-    reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
+    reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
   });
   readonly maxBytes: number;
   readonly stallTimeoutMs: number;
   readonly #accounts = new Set<MemoryAccount>();
-  #heldBytes = 0;
+  #totalChargedBytes = 0;
   #isLimitCheckScheduled = false;
   #isStallCheckScheduled = false;
 
@@ -48,23 +48,23 @@ export class MemoryBudget {
     this.requestMemory = new MemorySemaphore({
       totalBytes: maxBytes / 32,
       perClientBytes: MEBIBYTE,
-      reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
+      reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
     });
     this.responseMemory = new MemorySemaphore({
       totalBytes: maxBytes / 16,
       perClientBytes: maxBytes / 128,
-      reservationTimeoutMs: RESERVATION_TIMEOUT_MS,
+      reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS,
     });
   }
 
   /** The total memory charged to all open connections, in bytes. */
-  get heldBytes(): number {
-    return this.#heldBytes;
+  get totalChargedBytes(): number {
+    return this.#totalChargedBytes;
   }
 
   /** Whether over an eighth of the budget is in use, so that clients should get minimal flow-control windows. */
-  get needsSmallWindows(): boolean {
-    return 8 * this.#heldBytes > this.maxBytes;
+  get needsSmallReceiveWindows(): boolean {
+    return 8 * this.#totalChargedBytes > this.maxBytes;
   }
 
   /**
@@ -79,13 +79,13 @@ export class MemoryBudget {
 
   /** Adjusts the total by `bytes`. Only MemoryAccount calls this. */
   charge(bytes: number): void {
-    this.#heldBytes += bytes;
-    if (this.#isUnderPressure) this.#enforceLimit();
+    this.#totalChargedBytes += bytes;
+    if (this.#isUnderPressure) this.#scheduleLimitEnforcement();
   }
 
-  #enforceLimit(): void {
+  #scheduleLimitEnforcement(): void {
     this.#watchForStalls();
-    if (this.#heldBytes <= this.maxBytes || this.#isLimitCheckScheduled) return;
+    if (this.#totalChargedBytes <= this.maxBytes || this.#isLimitCheckScheduled) return;
     this.#isLimitCheckScheduled = true;
     // Defer the check: the connection that is over the limit may be in the middle of handling a frame.
     queueMicrotask(() => {
@@ -96,22 +96,23 @@ export class MemoryBudget {
 
   /** Releases everything that a closed account holds. Only MemoryAccount calls this. */
   remove(account: MemoryAccount): void {
-    if (this.#accounts.delete(account)) this.#heldBytes -= account.heldBytes;
+    if (this.#accounts.delete(account)) this.#totalChargedBytes -= account.chargedBytes;
   }
 
   get #isUnderPressure(): boolean {
-    return 4 * this.#heldBytes > this.maxBytes;
+    return 4 * this.#totalChargedBytes > this.maxBytes;
   }
 
   /** While memory is short, closes connections that have a large backlog of responses and read nothing for `stallMs`. */
   #watchForStalls(): void {
     if (this.#isStallCheckScheduled) return;
     this.#isStallCheckScheduled = true;
-    for (const account of this.#accounts) account.hasPeerReadSinceCheck = false;
+    for (const account of this.#accounts) account.hasPeerReadDataSinceStallCheck = false;
     const unread = [...this.#accounts].filter(({ unsentBytes }) => unsentBytes >= this.maxBytes / 1024);
     setTimeout(() => {
       const stalled = unread.filter(
-        ({ hasPeerReadSinceCheck, unsentBytes }) => !hasPeerReadSinceCheck && unsentBytes > 0,
+        ({ hasPeerReadDataSinceStallCheck, unsentBytes }) =>
+          !hasPeerReadDataSinceStallCheck && unsentBytes > 0,
       );
       this.#closeLargestConnections(stalled, this.maxBytes / 4, "the client does not read its answers");
       this.#isStallCheckScheduled = false;
@@ -121,11 +122,11 @@ export class MemoryBudget {
 
   /** Closes the connections of `accounts`, largest first, until the total memory in use is at most `maxBytes`. */
   #closeLargestConnections(accounts: readonly MemoryAccount[], maxBytes: number, why: string): void {
-    for (const account of accounts.toSorted((one, other) => other.heldBytes - one.heldBytes)) {
-      if (this.#heldBytes <= maxBytes) return;
+    for (const account of accounts.toSorted((one, other) => other.chargedBytes - one.chargedBytes)) {
+      if (this.#totalChargedBytes <= maxBytes) return;
       if (!this.#accounts.has(account)) continue;
       account.close();
-      account.closeConnection(`too much memory is in use, and ${why} (${account.heldBytes} bytes)`);
+      account.closeConnection(`too much memory is in use, and ${why} (${account.chargedBytes} bytes)`);
     }
   }
 }
@@ -139,12 +140,12 @@ export class MemoryAccount {
   readonly responseMemory: ClientMemoryQuota;
   readonly decompressionMemory: ClientMemoryQuota;
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
-  hasPriority = false;
+  isHighPriorityConnection = false;
   /** Whether the peer has read any data since the last stall check began. */
-  hasPeerReadSinceCheck = false;
-  /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
+  hasPeerReadDataSinceStallCheck = false;
+  /** The part of `totalChargedBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
-  #heldBytes = 0;
+  #chargedBytes = 0;
   #isOpen = true;
 
   constructor(budget: MemoryBudget, closeConnection: (reason: string) => void) {
@@ -156,21 +157,21 @@ export class MemoryAccount {
     this.decompressionMemory = new ClientMemoryQuota(budget.decompressionMemory);
   }
 
-  get heldBytes(): number {
-    return this.#heldBytes;
+  get chargedBytes(): number {
+    return this.#chargedBytes;
   }
 
   /** Charges `bytes` to this account, or releases them if negative. */
   charge(bytes: number): void {
     if (!this.#isOpen) return;
-    this.#heldBytes += bytes;
+    this.#chargedBytes += bytes;
     this.budget.charge(bytes);
   }
 
   /** Charges bytes that are buffered because the socket is full, or releases them if negative. */
   chargeUnsent(bytes: number): void {
     this.unsentBytes += bytes;
-    if (bytes < 0) this.hasPeerReadSinceCheck = true;
+    if (bytes < 0) this.hasPeerReadDataSinceStallCheck = true;
     this.charge(bytes);
   }
 

@@ -31,7 +31,7 @@ export interface SemaphoreLimits {
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
   /** The reserved bytes that count against their client's limit, but not against `totalBytes`. */
-  bytesOutsideTotalLimit = 0;
+  bytesExemptFromTotalLimit = 0;
   /**
    * The reserved bytes that count against `totalBytes`. Only the classes in this file should use this field and the
    * fields below.
@@ -42,20 +42,20 @@ export class MemorySemaphore {
   readonly reservationsWithTimeout: MemoryReservation[] = [];
   /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
   readonly waitingClients: ClientMemoryQuota[] = [];
-  #isGranting = false;
+  #isInsideGrantLoop = false;
   #isTimeoutCheckScheduled = false;
 
   constructor(limits: SemaphoreLimits) {
     this.limits = limits;
   }
 
-  grantWaiting(): void {
+  grantWaitingReservations(): void {
     // Guard against re-entry: the callback of a grant may release another reservation.
-    if (this.#isGranting) return;
-    this.#isGranting = true;
+    if (this.#isInsideGrantLoop) return;
+    this.#isInsideGrantLoop = true;
     while (this.waitingClients.length > 0 && this.reservedBytes < this.limits.totalBytes)
       this.waitingClients.shift()?.grantNext();
-    this.#isGranting = false;
+    this.#isInsideGrantLoop = false;
   }
 
   /** Periodically checks the granted reservations for timeouts, as long as any reservation is waiting. */
@@ -69,7 +69,7 @@ export class MemorySemaphore {
       return;
     this.#isTimeoutCheckScheduled = true;
     setTimeout(() => {
-      for (const claim of this.reservationsWithTimeout.slice()) claim.checkTimeout();
+      for (const claim of this.reservationsWithTimeout.slice()) claim.releaseOrExemptIfTimedOut();
       this.#isTimeoutCheckScheduled = false;
       this.scheduleTimeoutCheck();
     }, reservationTimeoutMs).unref();
@@ -115,7 +115,7 @@ export class ClientMemoryQuota {
    * Grants waiting reservations regardless of the limits, while `mayGrant` returns true. These reservations do not
    * count against `totalBytes`.
    */
-  grantBeyondLimits(mayGrant: () => boolean): void {
+  grantMemoryBeyondQuota(mayGrant: () => boolean): void {
     while (this.isWaiting && mayGrant()) {
       const claim = this.#waitingReservations.shift();
       claim?.grant();
@@ -133,7 +133,7 @@ export class ClientMemoryQuota {
   /** Wakes waiters after one of this client's reservations was resized or released. */
   wakeWaiters(): void {
     this.#enqueueIfEligible();
-    this.semaphore.grantWaiting();
+    this.semaphore.grantWaitingReservations();
   }
 
   get #isBelowLimit(): boolean {
@@ -154,7 +154,7 @@ export class MemoryReservation {
    * reservations wait. A stalled reservation is released to avoid a deadlock: the client may be waiting for another
    * call that needs the memory.
    */
-  isStalled: (() => boolean) | null = null;
+  hasClientStoppedReading: (() => boolean) | null = null;
   readonly #clientQuota: ClientMemoryQuota;
   #bytes: number;
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
@@ -190,7 +190,7 @@ export class MemoryReservation {
   exemptFromTotalLimit(): void {
     if (this.#state !== "granted") return;
     this.#clientQuota.semaphore.reservedBytes -= this.#bytes;
-    this.#clientQuota.semaphore.bytesOutsideTotalLimit += this.#bytes;
+    this.#clientQuota.semaphore.bytesExemptFromTotalLimit += this.#bytes;
     this.#state = "private";
     this.#clientQuota.wakeWaiters();
   }
@@ -203,7 +203,7 @@ export class MemoryReservation {
       remove(semaphore.reservationsWithTimeout, this);
     this.#adjustTotals(-this.#bytes);
     this.#state = "released";
-    this.#stopWaiting();
+    this.#stopWaitingAndTakeCallback();
     this.#clientQuota.wakeWaiters();
   }
 
@@ -220,20 +220,20 @@ export class MemoryReservation {
     this.#state = "granted";
     this.#adjustTotals(this.#bytes);
     if (semaphore.limits.reservationTimeoutMs !== undefined) semaphore.reservationsWithTimeout.push(this);
-    this.#stopWaiting()?.();
+    this.#stopWaitingAndTakeCallback()?.();
   }
 
   /**
    * Runs once per `reservationTimeoutMs`. Releases the reservation if its client has stopped reading. A reservation
    * that survives two checks stops counting against `totalBytes`.
    */
-  checkTimeout(): void {
-    if (this.isStalled?.() === true) this.release();
+  releaseOrExemptIfTimedOut(): void {
+    if (this.hasClientStoppedReading?.() === true) this.release();
     else if (this.#timesOutAtNextCheck) this.exemptFromTotalLimit();
     this.#timesOutAtNextCheck = true;
   }
 
-  #stopWaiting(): (() => void) | null {
+  #stopWaitingAndTakeCallback(): (() => void) | null {
     const onGranted = this.#onGranted;
     if (onGranted !== null) this.#clientQuota.semaphore.waitingReservationCount -= 1;
     this.#onGranted = null;
@@ -243,6 +243,6 @@ export class MemoryReservation {
   #adjustTotals(bytes: number): void {
     if (this.isGranted) this.#clientQuota.reservedBytes += bytes;
     if (this.#state === "granted") this.#clientQuota.semaphore.reservedBytes += bytes;
-    else if (this.#state === "private") this.#clientQuota.semaphore.bytesOutsideTotalLimit += bytes;
+    else if (this.#state === "private") this.#clientQuota.semaphore.bytesExemptFromTotalLimit += bytes;
   }
 }

@@ -5,14 +5,14 @@
  */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { ByteStream } from "../tcp-socket.ts";
-import type { Task, TurnQueue } from "../server/turn-queue.ts";
-import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
+import type { Task, FairScheduler } from "../server/turn-queue.ts";
+import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME_TYPE, FRAME_HEADER_BYTES } from "./frame.ts";
 import { MIN_USEFUL_FRAME_BYTES } from "./flood-guard.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { HeaderEncoder, type CacheableHeaders } from "./hpack/header-encoder.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
-import { Pacer, type PaceListener } from "./pacer.ts";
+import { UploadPacer, type UploadProgressListener } from "./pacer.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
 
@@ -20,13 +20,13 @@ import type { OutgoingData, Stream } from "./stream.ts";
 const MAX_WRITE_BYTES = 256 * 1024;
 
 /** The bytes of data that a connection may put into one socket write without waiting for the fair scheduler. */
-const SCHEDULER_BYPASS_BYTES = 16 * 1024;
+const MAX_BYTES_WITHOUT_TIME_SLICE = 16 * 1024;
 
 /** The memory reserved for a response chunk whose size is not known yet. */
-const ASSUMED_CHUNK_BYTES = 256 * 1024;
+const CHUNK_RESERVATION_BYTES = 256 * 1024;
 
 /** The bytes that one stream may send before the next stream's turn, so that large responses do not hold up small ones. */
-const STREAM_QUANTUM_BYTES = 64 * 1024;
+const STREAM_FAIR_SHARE_BYTES = 64 * 1024;
 
 /** How long `answerPing` delays an ack. It is far below any keepalive timeout. */
 const PING_ACK_DELAY_MS = 25;
@@ -51,7 +51,7 @@ const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 const EARLY_FLUSH_BYTES = 1024;
 
 /** Flushes the last connection that buffered a response. Called when a different connection buffers a response. */
-let flushPreviousOutbox: (() => void) | null = null;
+let flushLastUsedOutbox: (() => void) | null = null;
 
 /** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
 let pendingFlushes: (() => void)[] = [];
@@ -91,7 +91,7 @@ export class Outbox implements Task {
   /** The frames for the next socket write. Control frames are added here directly, followed by `flushSoon`. */
   readonly frames = new FrameWriter();
   /** Limits the data in flight. If null, data is sent as fast as the socket accepts it. */
-  pacer: Pacer | null = null;
+  pacer: UploadPacer | null = null;
 
   readonly #socket: ByteStream;
   readonly #peerSettings: PeerSettings;
@@ -100,7 +100,7 @@ export class Outbox implements Task {
   readonly #encoder = new HeaderEncoder();
   /** Streams whose queues may have something that can be sent. */
   readonly #readyStreams: Stream[] = [];
-  readonly #scheduler: TurnQueue | null;
+  readonly #scheduler: FairScheduler | null;
   #timeSliceState: "none" | "awaited" | "own" = "none";
   readonly #flushCallback = (): void => this.#flushNow();
   readonly #flushIfLarge = (): void => {
@@ -115,7 +115,7 @@ export class Outbox implements Task {
   /** The data bytes sent since the peer's PING in `#peerPingToAck` arrived. */
   #bytesSincePing = 0;
   /** One callback for each PING that the peer has not acknowledged, oldest first. */
-  readonly #pingCallbacks: (() => void)[] = [];
+  readonly #pingAckCallbacks: (() => void)[] = [];
   /** The bytes of DATA frames that were buffered since the last flush. */
   #bytesSinceFlush = 0;
   /** The size of the last write while the socket is still draining it, or 0 if the socket can accept more. */
@@ -126,7 +126,7 @@ export class Outbox implements Task {
     socket: ByteStream,
     peer: PeerSettings,
     memory: MemoryAccount,
-    turns: TurnQueue | null,
+    turns: FairScheduler | null,
     listener: OutboxListener,
   ) {
     this.#scheduler = turns;
@@ -143,11 +143,11 @@ export class Outbox implements Task {
   }
 
   /** Enables pacing: messages are sent strictly in order, and large ones only as fast as the peer reads them. */
-  enablePacing(listener: PaceListener): void {
-    this.pacer = new Pacer(
+  enablePacing(listener: UploadProgressListener): void {
+    this.pacer = new UploadPacer(
       {
         ping: (onAnswer) => this.ping(onAnswer),
-        resume: () => this.sendReadyStreams(),
+        resumeSending: () => this.sendReadyStreams(),
       },
       listener,
     );
@@ -158,9 +158,14 @@ export class Outbox implements Task {
     this.#encoder.resizeTable(this.#peerSettings.headerTableBytes);
   }
 
-  headers(stream: Stream, fixed: CacheableHeaders, others: readonly HeaderField[], isLast: boolean): void {
+  sendHeaders(
+    stream: Stream,
+    fixed: CacheableHeaders,
+    others: readonly HeaderField[],
+    isLast: boolean,
+  ): void {
     const block = this.#encoder.encode(fixed, others);
-    this.frames.headers(stream.id, block, isLast, this.#peerSettings.maxFrameBytes);
+    this.frames.appendHeaders(stream.id, block, isLast, this.#peerSettings.maxFrameBytes);
     this.flushSoon();
     if (isLast) this.#listener.onStreamEndSent(stream);
   }
@@ -168,7 +173,9 @@ export class Outbox implements Task {
   /** Whether a small frame can be buffered right away: no stream is queued before it, and the current write is not full. */
   get canSendNow(): boolean {
     return (
-      this.#readyStreams.length === 0 && !this.#mustPause && this.#bytesSinceFlush < SCHEDULER_BYPASS_BYTES
+      this.#readyStreams.length === 0 &&
+      !this.#mustPause &&
+      this.#bytesSinceFlush < MAX_BYTES_WITHOUT_TIME_SLICE
     );
   }
 
@@ -185,17 +192,17 @@ export class Outbox implements Task {
     )
       return false;
     this.pacer?.recordSent(byteLength, true);
-    this.frames.data(stream.id, head, rest);
+    this.frames.appendData(stream.id, head, rest);
     this.#accountForData(stream, byteLength, true);
     // Flush the previous connection, so that its client can read while the remaining responses are produced.
-    if (flushPreviousOutbox !== this.#flushIfLarge) flushPreviousOutbox?.();
-    flushPreviousOutbox = this.#flushIfLarge;
+    if (flushLastUsedOutbox !== this.#flushIfLarge) flushLastUsedOutbox?.();
+    flushLastUsedOutbox = this.#flushIfLarge;
     return true;
   }
 
   /** Schedules a stream that has new data or a larger window. */
   scheduleStream(stream: Stream): void {
-    this.#addReady(stream);
+    this.#enqueueStream(stream);
     this.sendReadyStreams();
   }
 
@@ -211,7 +218,7 @@ export class Outbox implements Task {
 
   /** Schedules every stream that has queued data, after a window has grown. */
   scheduleAll(streams: Iterable<Stream>): void {
-    for (const stream of streams) if (stream.sendQueue.length > 0) this.#addReady(stream);
+    for (const stream of streams) if (stream.sendQueue.length > 0) this.#enqueueStream(stream);
     this.sendReadyStreams();
   }
 
@@ -235,19 +242,19 @@ export class Outbox implements Task {
     while (
       this.#readyStreams.length > 0 &&
       !this.#mustPause &&
-      (this.#bytesSinceFlush < SCHEDULER_BYPASS_BYTES || this.#acquireTimeSlice())
+      (this.#bytesSinceFlush < MAX_BYTES_WITHOUT_TIME_SLICE || this.#acquireTimeSlice())
     ) {
       const stream = this.#readyStreams.shift();
       if (stream === undefined) break;
       stream.isQueuedForSend = false;
-      if (!this.#sendQuantum(stream)) continue;
+      if (!this.#sendFairShareOfStream(stream)) continue;
       // With pacing, finish this stream before the next, because a follower rejects log entries that arrive out of
       // order.
-      if (this.pacer === null) this.#addReady(stream);
-      else this.#addReadyAtFront(stream);
+      if (this.pacer === null) this.#enqueueStream(stream);
+      else this.#enqueueStreamAtFront(stream);
     }
     this.#isSending = false;
-    if (this.#bytesSinceFlush >= MAX_WRITE_BYTES && !this.#memory.hasPriority)
+    if (this.#bytesSinceFlush >= MAX_WRITE_BYTES && !this.#memory.isHighPriorityConnection)
       this.#scheduler?.pauseAfterBulkWork();
   }
 
@@ -280,17 +287,18 @@ export class Outbox implements Task {
 
   /** Sends a PING. When `onAnswer` is called, the peer has seen all earlier frames. */
   ping(onAnswer: () => void = (): void => {}): void {
-    this.#pingCallbacks.push(onAnswer);
-    this.frames.appendFrame(FRAME.ping, 0, 0, PING_PAYLOAD);
+    this.#pingAckCallbacks.push(onAnswer);
+    this.frames.appendFrame(FRAME_TYPE.ping, 0, 0, PING_PAYLOAD);
     this.flushSoon();
   }
 
   onPingAck(): void {
-    this.#pingCallbacks.shift()?.();
+    this.#pingAckCallbacks.shift()?.();
   }
 
   #acknowledgePing(): void {
-    if (this.#peerPingToAck !== null) this.frames.appendFrame(FRAME.ping, FLAG.ack, 0, this.#peerPingToAck);
+    if (this.#peerPingToAck !== null)
+      this.frames.appendFrame(FRAME_TYPE.ping, FLAG.ack, 0, this.#peerPingToAck);
     this.#peerPingToAck = null;
     this.flushSoon();
   }
@@ -303,12 +311,12 @@ export class Outbox implements Task {
     this.#socket.end();
   }
 
-  #addReady(stream: Stream): void {
+  #enqueueStream(stream: Stream): void {
     if (!stream.isQueuedForSend) this.#readyStreams.push(stream);
     stream.isQueuedForSend = true;
   }
 
-  #addReadyAtFront(stream: Stream): void {
+  #enqueueStreamAtFront(stream: Stream): void {
     stream.isQueuedForSend = true;
     this.#readyStreams.unshift(stream);
   }
@@ -328,7 +336,7 @@ export class Outbox implements Task {
     if (
       this.#scheduler === null ||
       this.#timeSliceState === "own" ||
-      this.#memory.hasPriority ||
+      this.#memory.isHighPriorityConnection ||
       this.#scheduler.canRunNow
     )
       return true;
@@ -341,8 +349,8 @@ export class Outbox implements Task {
    * Lets other connections run before this stream continues. A slow producer of chunks requests that by returning an
    * empty chunk.
    */
-  #yieldToScheduler(stream: Stream, turns: TurnQueue): void {
-    this.#addReady(stream);
+  #yieldToScheduler(stream: Stream, turns: FairScheduler): void {
+    this.#enqueueStream(stream);
     if (this.#timeSliceState !== "awaited") turns.add(this, this);
     this.#timeSliceState = "awaited";
   }
@@ -351,30 +359,36 @@ export class Outbox implements Task {
    * Reserves memory and a time slice for the stream's next chunk. Returns false if the stream must wait, in which case
    * it is rescheduled later.
    */
-  #reserveForChunk(stream: Stream, { nextChunk, unproducedBytes, hasSentChunk }: OutgoingData): boolean {
+  #tryReserveMemoryAndTimeSlice(
+    stream: Stream,
+    { nextChunk, bytesInRemainingChunks, hasSentChunk }: OutgoingData,
+  ): boolean {
     // Reserve memory only for a message's first chunk. Waiting for memory in the middle of a message could deadlock
     // with a peer that reads one message at a time.
     if (!hasSentChunk) {
-      const bytes = nextChunk === null ? ASSUMED_CHUNK_BYTES : Math.min(ASSUMED_CHUNK_BYTES, unproducedBytes);
+      const bytes =
+        nextChunk === null
+          ? CHUNK_RESERVATION_BYTES
+          : Math.min(CHUNK_RESERVATION_BYTES, bytesInRemainingChunks);
       const claim = stream.ensureOutboundMemory(bytes, () => {
-        this.#addReady(stream);
+        this.#enqueueStream(stream);
         this.flushSoon();
       });
       if (!claim.isGranted) return false;
     }
     if (this.#acquireTimeSlice()) return true;
-    this.#addReady(stream);
+    this.#enqueueStream(stream);
     return false;
   }
 
-  /** Sends about STREAM_QUANTUM_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
-  #sendQuantum(stream: Stream): boolean {
-    for (let turnBytes = 0; turnBytes < STREAM_QUANTUM_BYTES;) {
+  /** Sends about STREAM_FAIR_SHARE_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
+  #sendFairShareOfStream(stream: Stream): boolean {
+    for (let turnBytes = 0; turnBytes < STREAM_FAIR_SHARE_BYTES;) {
       const next = stream.sendQueue[0];
       if (next === undefined) return false;
       if (next.kind === "trailers") {
         stream.sendQueue.shift();
-        this.headers(stream, next.fixedFields, next.extraFields, true);
+        this.sendHeaders(stream, next.fixedFields, next.extraFields, true);
         return false;
       }
       if (this.pacer?.mustPause === true) return true;
@@ -389,13 +403,13 @@ export class Outbox implements Task {
   #sendData(stream: Stream, next: OutgoingData): number | null {
     const windowBytes = Math.max(
       0,
-      Math.min(stream.sendWindowBytes, this.#sendWindowBytes, STREAM_QUANTUM_BYTES),
+      Math.min(stream.sendWindowBytes, this.#sendWindowBytes, STREAM_FAIR_SHARE_BYTES),
     );
     // Wait for the flow-control window before encoding a response, which saves memory. An empty DATA frame needs no
     // window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
-      if (!this.#reserveForChunk(stream, next)) return null;
+      if (!this.#tryReserveMemoryAndTimeSlice(stream, next)) return null;
       next.content = next.content();
       if (stream.isClosed) return null;
       if (next.content.length === 0 && next.nextChunk !== null && this.#scheduler !== null) {
@@ -403,7 +417,7 @@ export class Outbox implements Task {
         this.#yieldToScheduler(stream, this.#scheduler);
         return null;
       }
-      next.unproducedBytes -= next.content.length;
+      next.bytesInRemainingChunks -= next.content.length;
       stream.chargeUnsentBytes(next.content.length);
       stream.outboundMemory?.growTo(next.content.length);
     }
@@ -414,13 +428,13 @@ export class Outbox implements Task {
       sentBytes + Math.min(windowBytes, pacedBytes, this.#peerSettings.maxFrameBytes),
     );
     const isComplete = end === content.length;
-    const isLast = isComplete && next.isLast;
-    if (!isComplete && this.frames.length < SCHEDULER_BYPASS_BYTES)
+    const isLast = isComplete && next.endsStream;
+    if (!isComplete && this.frames.length < MAX_BYTES_WITHOUT_TIME_SLICE)
       this.#growWriteBuffer(
         stream,
         Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
       );
-    this.frames.dataSlice(isLast ? FLAG.endStream : 0, stream.id, content, sentBytes, end);
+    this.frames.appendDataSlice(isLast ? FLAG.endStream : 0, stream.id, content, sentBytes, end);
     const byteLength = end - sentBytes;
     next.sentBytes = end;
     this.pacer?.recordSent(byteLength, isComplete);
@@ -432,14 +446,14 @@ export class Outbox implements Task {
   /** Accounts for a buffered DATA frame. `isComplete` says that it ends a message or a chunk. */
   #accountForData(stream: Stream, byteLength: number, isComplete: boolean): void {
     this.flushSoon();
-    if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
+    if (stream.trafficCounters !== null) stream.trafficCounters.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
     this.#sendWindowBytes -= byteLength;
     this.#bytesSinceFlush += byteLength;
     this.#bytesSincePing += byteLength;
     if (!isComplete && byteLength < MIN_USEFUL_FRAME_BYTES) return;
     stream.sentFrames += 1;
-    this.#memory.hasPeerReadSinceCheck = true;
+    this.#memory.hasPeerReadDataSinceStallCheck = true;
     this.#listener.onSendProgress();
   }
 
@@ -449,7 +463,7 @@ export class Outbox implements Task {
       restBytes,
       stream.sendWindowBytes,
       this.#sendWindowBytes,
-      MAX_WRITE_BYTES + STREAM_QUANTUM_BYTES,
+      MAX_WRITE_BYTES + STREAM_FAIR_SHARE_BYTES,
     );
     this.frames.reserve(
       bytes + Math.ceil(bytes / this.#peerSettings.maxFrameBytes) * FRAME_HEADER_BYTES + 64,
@@ -462,22 +476,22 @@ export class Outbox implements Task {
    */
   #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.chargeUnsentBytes(-byteLength);
-    if (next.nextChunk !== null && next.unproducedBytes > 0) {
+    if (next.nextChunk !== null && next.bytesInRemainingChunks > 0) {
       next.content = next.nextChunk;
       next.sentBytes = 0;
       next.hasSentChunk = true;
       return;
     }
     stream.sendQueue.shift();
-    if (!stream.keepsOutboundMemory) stream.outboundMemory?.release();
-    if (next.isLast) this.#listener.onStreamEndSent(stream);
+    if (!stream.keepsOutboundMemoryUntilClose) stream.outboundMemory?.release();
+    if (next.endsStream) this.#listener.onStreamEndSent(stream);
     else if (stream.sendQueue.length === 0) stream.listener?.onDrained();
   }
 
   #flushNow(): void {
     this.#isFlushDue = false;
     this.#bytesSinceFlush = 0;
-    flushPreviousOutbox = null;
+    flushLastUsedOutbox = null;
     if (this.#isClosed || this.#socket.destroyed) return;
     if (this.#blockedWriteBytes > 0) {
       if (this.frames.length > MAX_FRAME_BACKLOG_BYTES) this.#listener.onBacklogOverflow();

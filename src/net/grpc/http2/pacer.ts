@@ -29,7 +29,7 @@
  */
 const TARGET_BURST_MS = 40;
 const MIN_BURST_BYTES = 2 * 1024;
-const INITIAL_WINDOW_BYTES = 8 * 1024;
+const INITIAL_PACING_WINDOW_BYTES = 8 * 1024;
 
 /**
  * After the connection has been idle this long, the send window returns to its initial size, because the bandwidth may
@@ -65,14 +65,14 @@ const BYTES_BETWEEN_PINGS = 64 * 1024;
  * The lowest supported bandwidth, used to tell a slow peer from a silent one. It corresponds to four followers sharing
  * 1 Mbit/s.
  */
-const MIN_LINK_BYTES_PER_MS = 32;
+const MIN_SUPPORTED_LINK_BYTES_PER_MS = 32;
 
-/** A link is reported as slow if its throughput averages less than this (10 Mbit/s) over `SLOW_LINK_SAMPLE_MS` of sending. */
+/** A link is reported as slow if its throughput averages less than this (10 Mbit/s) over `MIN_THROUGHPUT_SAMPLE_DURATION_MS` of sending. */
 const SLOW_LINK_BYTES_PER_MS = 1250;
-const SLOW_LINK_SAMPLE_MS = 2000;
+const MIN_THROUGHPUT_SAMPLE_DURATION_MS = 2000;
 
 /** Receives reports about the progress and the speed of a client's uploads, from all its connections. */
-export interface PaceListener {
+export interface UploadProgressListener {
   /** Called when the peer has read more of a large message. */
   progressed?(): void;
   /** Called periodically with the measured throughput, as long as the link is slow. */
@@ -84,7 +84,7 @@ export interface PacedLink {
   /** Calls `onAnswer` when the peer has read all earlier frames. */
   ping(onAnswer?: () => void): void;
   /** Resumes sending, because the pacer's window may have opened. */
-  resume(): void;
+  resumeSending(): void;
 }
 
 interface Burst {
@@ -105,30 +105,30 @@ interface AckDelaySpike {
    * The send window before the acks became late. It is restored if the cause turns out to be higher latency rather than
    * lower bandwidth.
    */
-  readonly windowBytesBefore: number;
+  readonly windowBytesBeforeSpike: number;
   /**
    * How many round-trip probes, sent with no data in flight, were as slow as the late ack. Such probes show that
    * latency has risen, rather than that bandwidth has dropped.
    */
-  slowProbeCount: number;
+  probesAsSlowAsLateAck: number;
 }
 
-export class Pacer {
+export class UploadPacer {
   /** The total bytes sent under pacing. Small messages that bypass pacing are not counted. */
-  sentBytes = 0;
+  pacedBytesSent = 0;
   readonly #link: PacedLink;
-  readonly #listener: PaceListener;
+  readonly #progressListener: UploadProgressListener;
   readonly #nowMs: () => number;
-  /** The value of `sentBytes` when the last PING was sent. `#ackedBytes` is its value at the last acknowledged PING. */
-  #sentBytesAtLastPing = 0;
-  #ackedBytes = 0;
+  /** The value of `sentBytes` when the last PING was sent. `#pacedBytesAcked` is its value at the last acknowledged PING. */
+  #pacedBytesSentAtLastPing = 0;
+  #pacedBytesAcked = 0;
   /** The total bytes of small messages that bypassed pacing, and how many of those bytes the peer has read. */
-  #unpacedBytes = 0;
-  #unpacedAckedBytes = 0;
+  #unpacedBytesSent = 0;
+  #unpacedBytesAcked = 0;
   #lastAckAtMs = -Infinity;
   #throughputSampledAtMs = -Infinity;
   #lastSendAtMs = -Infinity;
-  #windowBytes = INITIAL_WINDOW_BYTES;
+  #windowBytes = INITIAL_PACING_WINDOW_BYTES;
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimateBytes = Infinity;
   /**
@@ -157,9 +157,13 @@ export class Pacer {
   /** The total size and duration of bursts since the last check for a slow link. */
   #throughputSample = { bytes: 0, ms: 0 };
 
-  constructor(link: PacedLink, listener: PaceListener, nowMs: () => number = () => performance.now()) {
+  constructor(
+    link: PacedLink,
+    listener: UploadProgressListener,
+    nowMs: () => number = () => performance.now(),
+  ) {
     this.#link = link;
-    this.#listener = listener;
+    this.#progressListener = listener;
     this.#nowMs = nowMs;
   }
 
@@ -167,12 +171,12 @@ export class Pacer {
   get mustPause(): boolean {
     if (this.#burst !== null) return false;
     if (this.#rttProbeState !== "none") return true;
-    if (this.sentBytes === this.#ackedBytes) return false;
+    if (this.pacedBytesSent === this.#pacedBytesAcked) return false;
     return this.#freeWindowBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
   }
 
   get #freeWindowBytes(): number {
-    return this.#windowBytes - (this.sentBytes - this.#ackedBytes);
+    return this.#windowBytes - (this.pacedBytesSent - this.#pacedBytesAcked);
   }
 
   get #fullBurstBytes(): number {
@@ -186,13 +190,14 @@ export class Pacer {
   get nextAckDueAtMs(): number {
     return (
       this.#lastAckAtMs +
-      Math.min(this.#sentBytesAtLastPing - this.#ackedBytes, BYTES_BETWEEN_PINGS) / MIN_LINK_BYTES_PER_MS
+      Math.min(this.#pacedBytesSentAtLastPing - this.#pacedBytesAcked, BYTES_BETWEEN_PINGS) /
+        MIN_SUPPORTED_LINK_BYTES_PER_MS
     );
   }
 
   /** Returns whether PING acks show that the peer has read the paced data up to the offset `sentBytes`. */
   isAcked(sentBytes: number): boolean {
-    return this.#ackedBytes >= Math.min(sentBytes, this.#sentBytesAtLastPing);
+    return this.#pacedBytesAcked >= Math.min(sentBytes, this.#pacedBytesSentAtLastPing);
   }
 
   /**
@@ -200,9 +205,12 @@ export class Pacer {
    * request is in flight, so that the measurement does not delay a request.
    */
   refreshRtt(): void {
-    this.#unpacedAckedBytes = this.#unpacedBytes;
+    this.#unpacedBytesAcked = this.#unpacedBytesSent;
     const sentAtMs = this.#nowMs();
-    if (sentAtMs - this.#lastRttProbe.atMs <= RTT_PROBE_INTERVAL_MS || this.sentBytes > this.#ackedBytes)
+    if (
+      sentAtMs - this.#lastRttProbe.atMs <= RTT_PROBE_INTERVAL_MS ||
+      this.pacedBytesSent > this.#pacedBytesAcked
+    )
       return;
     this.#lastRttProbe.atMs = sentAtMs;
     this.#link.ping(() => this.#recordRoundTrip(sentAtMs, this.#nowMs()));
@@ -212,11 +220,11 @@ export class Pacer {
   /** Returns how many bytes the next DATA frame may carry. `restBytes` is the unsent remainder of its message. */
   allowedFrameBytes(restBytes: number): number {
     if (this.#burst === null) {
-      if (this.#mayBypassPacing(restBytes)) return restBytes;
+      if (this.#isSmallEnoughToSendUnpaced(restBytes)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#freeWindowBytes));
-      this.#burst = { startOffset: this.sentBytes, maxBytes, beganAtMs: this.#lastSendAtMs };
+      this.#burst = { startOffset: this.pacedBytesSent, maxBytes, beganAtMs: this.#lastSendAtMs };
     }
-    return this.#burst.startOffset + this.#burst.maxBytes - this.sentBytes;
+    return this.#burst.startOffset + this.#burst.maxBytes - this.pacedBytesSent;
   }
 
   /**
@@ -224,15 +232,19 @@ export class Pacer {
    * data must be acknowledged.
    */
   canSendUnpaced(byteLength: number): boolean {
-    return this.#burst === null && this.sentBytes === this.#ackedBytes && this.#mayBypassPacing(byteLength);
+    return (
+      this.#burst === null &&
+      this.pacedBytesSent === this.#pacedBytesAcked &&
+      this.#isSmallEnoughToSendUnpaced(byteLength)
+    );
   }
 
-  #mayBypassPacing(byteLength: number): boolean {
-    const unpacedBytes = this.#unpacedBytes - this.#unpacedAckedBytes + byteLength;
+  #isSmallEnoughToSendUnpaced(byteLength: number): boolean {
+    const unpacedBytes = this.#unpacedBytesSent - this.#unpacedBytesAcked + byteLength;
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
     if (nowMs - Math.max(this.#lastSendAtMs, this.#lastAckAtMs) > WINDOW_RESET_AFTER_IDLE_MS) {
-      this.#windowBytes = Math.min(this.#windowBytes, INITIAL_WINDOW_BYTES);
+      this.#windowBytes = Math.min(this.#windowBytes, INITIAL_PACING_WINDOW_BYTES);
     }
     this.#lastSendAtMs = nowMs;
     return unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES);
@@ -241,17 +253,17 @@ export class Pacer {
   /** Records a sent DATA frame, and sends a PING if one is due. `isComplete` is true for the last frame of a message. */
   recordSent(byteLength: number, isComplete: boolean): void {
     const burst = this.#burst;
-    if (burst === null) return void (this.#unpacedBytes += byteLength);
-    this.sentBytes += byteLength;
-    const bytes = this.sentBytes - burst.startOffset;
+    if (burst === null) return void (this.#unpacedBytesSent += byteLength);
+    this.pacedBytesSent += byteLength;
+    const bytes = this.pacedBytesSent - burst.startOffset;
     if (isComplete || bytes >= burst.maxBytes) {
-      const flightBytes = this.sentBytes - this.#ackedBytes;
+      const flightBytes = this.pacedBytesSent - this.#pacedBytesAcked;
       this.#burst = null;
       this.#sendProgressPingPair((nowMs) => {
         this.#resizeWindow(flightBytes, nowMs - burst.beganAtMs);
         this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
-    } else if (this.sentBytes - this.#sentBytesAtLastPing >= BYTES_BETWEEN_PINGS) {
+    } else if (this.pacedBytesSent - this.#pacedBytesSentAtLastPing >= BYTES_BETWEEN_PINGS) {
       this.#sendProgressPing(() => {});
     }
   }
@@ -276,25 +288,27 @@ export class Pacer {
     const delay = this.#ackDelaySpike;
     if (delay === null) return;
     if (Math.abs(probeMs - delay.ackLatencyMs) <= TARGET_BURST_MS) {
-      const isConfirmed = ++delay.slowProbeCount === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
+      const isConfirmed =
+        ++delay.probesAsSlowAsLateAck === 2 || probeMs < this.#roundTripMs + TARGET_BURST_MS / 4;
       if (!isConfirmed) return;
-      this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytesBefore);
+      this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytesBeforeSpike);
     }
     this.#ackDelaySpike = null;
   }
 
   #sendProgressPing(onAnswer: (nowMs: number) => void): void {
-    const { sentBytes } = this;
-    const unpacedBytes = this.#unpacedBytes;
-    this.#sentBytesAtLastPing = sentBytes;
+    const { pacedBytesSent } = this;
+    const unpacedBytes = this.#unpacedBytesSent;
+    this.#pacedBytesSentAtLastPing = pacedBytesSent;
     this.#link.ping(() => {
       this.#lastAckAtMs = this.#nowMs();
-      if (sentBytes > this.#ackedBytes) this.#listener.progressed?.();
-      this.#ackedBytes = sentBytes;
-      this.#unpacedAckedBytes = Math.max(this.#unpacedAckedBytes, unpacedBytes);
+      if (pacedBytesSent > this.#pacedBytesAcked) this.#progressListener.progressed?.();
+      this.#pacedBytesAcked = pacedBytesSent;
+      this.#unpacedBytesAcked = Math.max(this.#unpacedBytesAcked, unpacedBytes);
       onAnswer(this.#lastAckAtMs);
-      if (this.#rttProbeState === "due" && this.#ackedBytes === this.sentBytes) this.#sendRttProbe();
-      this.#link.resume();
+      if (this.#rttProbeState === "due" && this.#pacedBytesAcked === this.pacedBytesSent)
+        this.#sendRttProbe();
+      this.#link.resumeSending();
     });
   }
 
@@ -312,7 +326,7 @@ export class Pacer {
     this.#roundTripMs = Math.min(this.#roundTripMs, ms);
     const queuedMs = ms - this.#roundTripMs;
     if (queuedMs >= LATE_ACK_MARGIN_MS + this.#roundTripMs / 4) this.#recordLateAck(ms);
-    else this.#recordTimelyAck(ms);
+    else this.#maybeClearLateAckState(ms);
     const gain = queuedMs < TARGET_BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + TARGET_BURST_MS) / ms);
     // Base the estimate on at least MIN_BURST_BYTES. Otherwise a very small window could never grow.
     const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
@@ -334,13 +348,17 @@ export class Pacer {
     const isVeryLate = ms > 2 * (this.#roundTripMs + LATE_ACK_MARGIN_MS);
     if (this.#ackDelaySpike !== null) this.#ackDelaySpike.ackLatencyMs = ms;
     else if (isVeryLate || nowMs - this.#lastLateAckAtMs > RTT_PROBE_INTERVAL_MS)
-      this.#ackDelaySpike = { ackLatencyMs: ms, windowBytesBefore: this.#windowBytes, slowProbeCount: 0 };
+      this.#ackDelaySpike = {
+        ackLatencyMs: ms,
+        windowBytesBeforeSpike: this.#windowBytes,
+        probesAsSlowAsLateAck: 0,
+      };
     if (this.#ackDelaySpike !== null && this.#windowBytes < FAST_LINK_BYTES_PER_MS * ms)
       this.#rttProbeState = "due";
     this.#lastLateAckAtMs = nowMs;
   }
 
-  #recordTimelyAck(ms: number): void {
+  #maybeClearLateAckState(ms: number): void {
     if (this.#rttProbeState === "none") this.#ackDelaySpike = null;
     if (ms < TARGET_BURST_MS / 4) this.#lastLateAckAtMs = -Infinity;
   }
@@ -354,9 +372,9 @@ export class Pacer {
     const measured = this.#throughputSample;
     measured.bytes += bytes;
     measured.ms += ms;
-    if (measured.ms < SLOW_LINK_SAMPLE_MS) return;
+    if (measured.ms < MIN_THROUGHPUT_SAMPLE_DURATION_MS) return;
     const bytesPerMs = measured.bytes / measured.ms;
-    if (bytesPerMs < SLOW_LINK_BYTES_PER_MS) this.#listener.onSlowLink(Math.round(1000 * bytesPerMs));
+    if (bytesPerMs < SLOW_LINK_BYTES_PER_MS) this.#progressListener.onSlowLink(Math.round(1000 * bytesPerMs));
     this.#throughputSample = { bytes: 0, ms: 0 };
   }
 }

@@ -1,7 +1,7 @@
 /** Receive-side flow control for an HTTP/2 connection (RFC 9113 §5.2). */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
-import { DEFAULT_WINDOW_BYTES, SETTING } from "./settings.ts";
+import { DEFAULT_WINDOW_BYTES, SETTING_ID } from "./settings.ts";
 import { UploadDeadlockBreaker } from "./stall-watch.ts";
 import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
@@ -33,8 +33,8 @@ const PRIORITY_STREAM_WINDOW_BYTES = 2 * 1024 * 1024;
 const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
-const THROTTLE_AT_HELD_BYTES = 4 * 1024 * 1024;
-const LOW_MEMORY_THROTTLE_AT_BYTES = 128 * 1024;
+const THROTTLE_AT_MEMORY_BYTES = 4 * 1024 * 1024;
+const THROTTLE_AT_MEMORY_BYTES_IF_SCARCE = 128 * 1024;
 
 /** The baseline memory of an open stream, which smaller windows cannot reduce. */
 const STREAM_BASELINE_MEMORY_BYTES = 2048;
@@ -80,18 +80,20 @@ export class ReceiveWindow {
    * 0 to announce its initial window.
    */
   onDataReceived(byteLength: number): void {
-    const isTrusted = this.#isClient || this.#memory.hasPriority;
+    const isTrusted = this.#isClient || this.#memory.isHighPriorityConnection;
     const heldBytes = isTrusted
       ? 0
-      : this.#memory.heldBytes - this.#streams.size * STREAM_BASELINE_MEMORY_BYTES;
+      : this.#memory.chargedBytes - this.#streams.openOrStillHandledCount * STREAM_BASELINE_MEMORY_BYTES;
     if (
       heldBytes >
-      (this.#memory.budget.needsSmallWindows ? LOW_MEMORY_THROTTLE_AT_BYTES : THROTTLE_AT_HELD_BYTES)
+      (this.#memory.budget.needsSmallReceiveWindows
+        ? THROTTLE_AT_MEMORY_BYTES_IF_SCARCE
+        : THROTTLE_AT_MEMORY_BYTES)
     )
       this.#resizeStreamWindows(THROTTLED_STREAM_WINDOW_BYTES);
     else if (heldBytes <= 0)
       this.#resizeStreamWindows(
-        this.#memory.hasPriority ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes,
+        this.#memory.isHighPriorityConnection ? PRIORITY_STREAM_WINDOW_BYTES : this.#defaultWindowBytes,
       );
     this.#windowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW_BYTES : CLIENT_CONNECTION_WINDOW_BYTES;
@@ -101,23 +103,24 @@ export class ReceiveWindow {
   }
 
   sendWindowUpdate(streamId: number, increment: number): void {
-    this.#outbox.frames.windowUpdate(streamId, increment);
+    this.#outbox.frames.appendWindowUpdate(streamId, increment);
     this.#outbox.flushSoon();
   }
 
   /** Reserves memory for a message that exceeds its stream's window. Opens the window once the memory is granted. */
   reserveForMessage(stream: Stream): void {
-    if (this.#memory.hasPriority) return stream.growReceiveWindowTo(stream.missingMessageBytes);
+    if (this.#memory.isHighPriorityConnection)
+      return stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
     if (stream.inboundMemory?.isGranted === false) return;
     // Release the previous message's reservation.
     stream.releaseInboundMemory();
     const open = (): void => {
-      stream.growReceiveWindowTo(stream.missingMessageBytes);
+      stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
       this.deadlockBreaker.recordProgress();
     };
-    this.deadlockBreaker.resetAllowanceIfIdle();
+    this.deadlockBreaker.resetRaisedMemoryLimitIfIdle();
     stream.inboundMemory = this.#memory.requestMemory.reserve(
-      Math.max(stream.missingMessageBytes, MIN_RESERVATION_BYTES),
+      Math.max(stream.messageBytesYetToArrive, MIN_RESERVATION_BYTES),
       open,
     );
     if (stream.inboundMemory.isGranted) open();
@@ -130,16 +133,16 @@ export class ReceiveWindow {
     if (growth === 0) return;
     this.streamWindowBytes = windowBytes;
     this.allowedOverrunBytes = Math.abs(growth);
-    this.#outbox.frames.settings([[SETTING.initialWindowBytes, windowBytes]]);
+    this.#outbox.frames.appendSettings([[SETTING_ID.initialWindowBytes, windowBytes]]);
     this.#outbox.flushSoon();
     for (const stream of this.#streams) {
       const wasOpen = stream.receiveWindowBytes > 0;
       stream.receiveWindowBytes += growth;
-      if (stream.missingMessageBytes === 0) {
+      if (stream.messageBytesYetToArrive === 0) {
         if (wasOpen && stream.receiveWindowBytes <= 0) stream.replenishWindow();
       } else if (stream.inboundMemory?.isGranted === true)
-        stream.growReceiveWindowTo(stream.missingMessageBytes);
-      else stream.openWindowForMessage(stream.missingMessageBytes);
+        stream.growReceiveWindowTo(stream.messageBytesYetToArrive);
+      else stream.openWindowForMessage(stream.messageBytesYetToArrive);
     }
   }
 }

@@ -9,39 +9,40 @@ const MIN_CAPACITY_BYTES = 256;
  * gives its length. The length is not trusted for allocation unless memory was reserved: a partial record's buffer
  * grows to at most twice the bytes received.
  */
-export abstract class RecordReader {
-  readonly #headerBytes: number;
+export abstract class LengthPrefixedRecordReader {
+  readonly #headerSizeBytes: number;
   /** The buffer that holds the incomplete record, or null between records. */
   #partialRecord: Buffer | null = null;
-  #partialBytes = 0;
+  #partialRecordBytes = 0;
   /** The size of the partial record, or of its header while that is incomplete. */
   #expectedBytes = 0;
 
   constructor(headerBytes: number) {
-    this.#headerBytes = headerBytes;
+    this.#headerSizeBytes = headerBytes;
   }
 
   /** The bytes received so far of an incomplete frame or message. */
-  get partialBytes(): number {
-    return this.#partialBytes;
+  get partialRecordBytes(): number {
+    return this.#partialRecordBytes;
   }
 
   /** How many bytes the partial record still needs; 0 between records. */
   get missingBytes(): number {
-    return this.#partialRecord === null ? 0 : this.#expectedBytes - this.#partialBytes;
+    return this.#partialRecord === null ? 0 : this.#expectedBytes - this.#partialRecordBytes;
   }
 
-  /** Reads `bytes[start..end)`, and calls `onRecord` for each complete record. Errors of `recordLengthAt` and `onRecord` propagate. */
+  /** Reads `bytes[start..end)`, and calls `onRecord` for each complete record. Errors of `lengthOfRecordAt` and `onRecord` propagate. */
   read(bytes: Buffer, start: number, end: number): void {
     let at = this.#partialRecord === null ? start : this.#completePartialRecord(bytes, start, end);
-    while (end - at >= this.#headerBytes) {
-      const recordEnd = at + this.recordLengthAt(bytes, at);
+    while (end - at >= this.#headerSizeBytes) {
+      const recordEnd = at + this.lengthOfRecordAt(bytes, at);
       if (recordEnd > end) break;
       this.onRecord(bytes, at, recordEnd);
       at = recordEnd;
     }
     if (at === end) return;
-    this.#expectedBytes = end - at < this.#headerBytes ? this.#headerBytes : this.recordLengthAt(bytes, at);
+    this.#expectedBytes =
+      end - at < this.#headerSizeBytes ? this.#headerSizeBytes : this.lengthOfRecordAt(bytes, at);
     this.#append(bytes, at, end);
   }
 
@@ -56,7 +57,7 @@ export abstract class RecordReader {
   }
 
   /** Returns the size of the record whose header is at `at`, header included. Throws to refuse the record. */
-  protected abstract recordLengthAt(bytes: Buffer, at: number): number;
+  protected abstract lengthOfRecordAt(bytes: Buffer, at: number): number;
 
   /** Handles the record `bytes[at..end)`. */
   protected abstract onRecord(bytes: Buffer, at: number, end: number): void;
@@ -66,14 +67,14 @@ export abstract class RecordReader {
     let at = start;
     while (this.#partialRecord !== null && at < end) {
       at += this.#append(bytes, at, end);
-      if (this.#partialBytes < this.#expectedBytes) break;
-      if (this.#expectedBytes === this.#headerBytes) {
-        this.#expectedBytes = this.recordLengthAt(this.#partialRecord, 0);
-        if (this.#partialBytes < this.#expectedBytes) continue;
+      if (this.#partialRecordBytes < this.#expectedBytes) break;
+      if (this.#expectedBytes === this.#headerSizeBytes) {
+        this.#expectedBytes = this.lengthOfRecordAt(this.#partialRecord, 0);
+        if (this.#partialRecordBytes < this.#expectedBytes) continue;
       }
       const complete = this.#partialRecord;
       this.#partialRecord = null;
-      this.#partialBytes = 0;
+      this.#partialRecordBytes = 0;
       this.onRecord(complete, 0, this.#expectedBytes);
     }
     return at;
@@ -81,18 +82,18 @@ export abstract class RecordReader {
 
   /** Copies bytes from `bytes[at..end)` to the incomplete frame or message, up to its end. Returns the number of bytes copied. */
   #append(bytes: Buffer, at: number, end: number): number {
-    const byteLength = Math.min(end - at, this.#expectedBytes - this.#partialBytes);
-    const partialBytes = this.#partialBytes + byteLength;
+    const byteLength = Math.min(end - at, this.#expectedBytes - this.#partialRecordBytes);
+    const partialBytes = this.#partialRecordBytes + byteLength;
     if (this.#partialRecord === null || this.#partialRecord.length < partialBytes) {
       const wantedBytes = this.hasReservedMemory
         ? this.#expectedBytes
         : Math.min(2 * partialBytes, this.#expectedBytes);
       const larger = this.allocate(Math.max(MIN_CAPACITY_BYTES, wantedBytes));
-      this.#partialRecord?.copy(larger, 0, 0, this.#partialBytes);
+      this.#partialRecord?.copy(larger, 0, 0, this.#partialRecordBytes);
       this.#partialRecord = larger;
     }
-    bytes.copy(this.#partialRecord, this.#partialBytes, at, at + byteLength);
-    this.#partialBytes = partialBytes;
+    bytes.copy(this.#partialRecord, this.#partialRecordBytes, at, at + byteLength);
+    this.#partialRecordBytes = partialBytes;
     return byteLength;
   }
 }

@@ -1,4 +1,4 @@
-import { ERROR, StreamError } from "./frame.ts";
+import { ERROR_CODE, StreamError } from "./frame.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 
 /** The parsed headers of an HTTP/2 request. */
@@ -52,5 +52,5 @@ export function headerValue(fields: readonly HeaderField[], name: string): strin
 }
 
 function malformedRequestError(what: string): StreamError {
-  return new StreamError(ERROR.protocol, what);
+  return new StreamError(ERROR_CODE.protocol, what);
 }

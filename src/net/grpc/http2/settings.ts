@@ -1,8 +1,8 @@
 /** The settings of a connection (RFC 9113 §6.5.2). */
-import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR } from "./frame.ts";
+import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR_CODE } from "./frame.ts";
 import { DEFAULT_TABLE_BYTES } from "./hpack/header-table.ts";
 
-export const SETTING = {
+export const SETTING_ID = {
   headerTableBytes: 1,
   enablePush: 2,
   maxConcurrentStreams: 3,
@@ -20,7 +20,7 @@ export const MAX_WINDOW_BYTES = 2 ** 31 - 1;
 /** Returns the size of a window after a change. Throws ConnectionError if it is too large. */
 export function grownWindow(windowBytes: number, growth: number): number {
   if (windowBytes + growth > MAX_WINDOW_BYTES) {
-    throw new ConnectionError(ERROR.flowControl, "the window is too large");
+    throw new ConnectionError(ERROR_CODE.flowControl, "the window is too large");
   }
   return windowBytes + growth;
 }
@@ -44,26 +44,27 @@ export function defaultPeerSettings(): PeerSettings {
 
 /** Applies the payload of a SETTINGS frame. Throws ConnectionError for values that the RFC forbids. */
 export function applySettings(settings: PeerSettings, payload: Buffer): void {
-  if (payload.length % 6 !== 0) throw new ConnectionError(ERROR.frameSize, "SETTINGS of a wrong size");
+  if (payload.length % 6 !== 0) throw new ConnectionError(ERROR_CODE.frameSize, "SETTINGS of a wrong size");
   for (let at = 0; at < payload.length; at += 6) {
     const value = payload.readUInt32BE(at + 2);
     switch (payload.readUInt16BE(at)) {
-      case SETTING.headerTableBytes:
+      case SETTING_ID.headerTableBytes:
         settings.headerTableBytes = value;
         break;
-      case SETTING.enablePush:
-        if (value > 1) throw new ConnectionError(ERROR.protocol, `ENABLE_PUSH of ${value}`);
+      case SETTING_ID.enablePush:
+        if (value > 1) throw new ConnectionError(ERROR_CODE.protocol, `ENABLE_PUSH of ${value}`);
         break;
-      case SETTING.maxConcurrentStreams:
+      case SETTING_ID.maxConcurrentStreams:
         settings.maxConcurrentStreams = value;
         break;
-      case SETTING.initialWindowBytes:
-        if (value > MAX_WINDOW_BYTES) throw new ConnectionError(ERROR.flowControl, `a window of ${value}`);
+      case SETTING_ID.initialWindowBytes:
+        if (value > MAX_WINDOW_BYTES)
+          throw new ConnectionError(ERROR_CODE.flowControl, `a window of ${value}`);
         settings.initialWindowBytes = value;
         break;
-      case SETTING.maxFrameBytes:
+      case SETTING_ID.maxFrameBytes:
         if (value < DEFAULT_MAX_FRAME_BYTES || value > 2 ** 24 - 1) {
-          throw new ConnectionError(ERROR.protocol, `frames of ${value} bytes`);
+          throw new ConnectionError(ERROR_CODE.protocol, `frames of ${value} bytes`);
         }
         settings.maxFrameBytes = value;
         break;

@@ -35,19 +35,19 @@ const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
  * than this fraction of the budget. Otherwise the budget could be spread over so many connections that none had enough
  * to finish its uploads.
  */
-const OTHER_CLIENTS_MAX_BUDGET_FRACTION = 1 / 4;
+const MAX_BUDGET_SHARE_EXEMPT_FOR_OTHERS = 1 / 4;
 
 const TOO_MANY_REQUESTS_MESSAGE =
   "too many large requests arrive at once on this connection: send fewer at a time";
 
 /** A period in which no data has arrived for the requests that have reserved memory. */
-interface NoDataPeriod {
-  checkCount: number;
+interface SuspectedUploadStall {
+  checksSoFar: number;
   isPingAnswered: boolean;
   isStallConfirmed: boolean;
-  /** The value of `MemorySemaphore.bytesOutsideTotalLimit` at the last check. `memoryUnchangedSinceMs` is when that value last changed. */
-  lastSeenBytesOutsideLimit: number;
-  memoryUnchangedSinceMs: number;
+  /** The value of `MemorySemaphore.bytesExemptFromTotalLimit` at the last check. `exemptBytesUnchangedSinceMs` is when that value last changed. */
+  lastBytesExemptFromTotalLimit: number;
+  exemptBytesUnchangedSinceMs: number;
 }
 
 export class UploadDeadlockBreaker {
@@ -61,10 +61,10 @@ export class UploadDeadlockBreaker {
    * The memory that this connection may reserve without queueing. It is doubled whenever the connection's uploads
    * deadlock while waiting for memory.
    */
-  #memoryAllowanceBytes = 0;
+  #bytesReservableWithoutWaiting = 0;
   #isCheckScheduled = false;
   #hasProgressSinceCheck = false;
-  #noDataPeriod: NoDataPeriod | null = null;
+  #suspectedStall: SuspectedUploadStall | null = null;
 
   constructor(memory: MemoryAccount, streams: Iterable<Stream>, outbox: Pick<Outbox, "ping">) {
     this.#memory = memory;
@@ -74,13 +74,13 @@ export class UploadDeadlockBreaker {
   }
 
   /** Resets the raised memory allowance if the connection has no reservations left. Called before a request reserves memory. */
-  resetAllowanceIfIdle(): void {
-    if (this.#clientQuota.reservedBytes === 0) this.#memoryAllowanceBytes = 0;
+  resetRaisedMemoryLimitIfIdle(): void {
+    if (this.#clientQuota.reservedBytes === 0) this.#bytesReservableWithoutWaiting = 0;
   }
 
   /** Called when a request has to wait for memory. */
   onMemoryWait(): void {
-    this.#grantBeyondLimits(false);
+    this.#grantMemoryBeyondQuota(false);
     this.#scheduleCheck();
   }
 
@@ -90,13 +90,13 @@ export class UploadDeadlockBreaker {
     this.#scheduleCheck();
   }
 
-  #grantBeyondLimits(isStalled: boolean): void {
+  #grantMemoryBeyondQuota(isStalled: boolean): void {
     const share = this.#clientQuota;
-    const maxOthersBytes = OTHER_CLIENTS_MAX_BUDGET_FRACTION * this.#memory.budget.maxBytes;
-    share.grantBeyondLimits(
+    const maxOthersBytes = MAX_BUDGET_SHARE_EXEMPT_FOR_OTHERS * this.#memory.budget.maxBytes;
+    share.grantMemoryBeyondQuota(
       () =>
-        share.reservedBytes < this.#memoryAllowanceBytes &&
-        share.semaphore.bytesOutsideTotalLimit - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
+        share.reservedBytes < this.#bytesReservableWithoutWaiting &&
+        share.semaphore.bytesExemptFromTotalLimit - (isStalled ? share.reservedBytes : 0) < maxOthersBytes,
     );
   }
 
@@ -105,9 +105,9 @@ export class UploadDeadlockBreaker {
     this.#isCheckScheduled = true;
     setTimeout(() => {
       this.#isCheckScheduled = false;
-      this.#grantBeyondLimits(false);
+      this.#grantMemoryBeyondQuota(false);
       if (this.#checkForStall()) this.#scheduleCheck();
-      else this.#noDataPeriod = null;
+      else this.#suspectedStall = null;
     }, CHECK_INTERVAL_MS).unref();
   }
 
@@ -116,49 +116,52 @@ export class UploadDeadlockBreaker {
    * data is expected from the peer.
    */
   #checkForStall(): boolean {
-    const silence = this.#noDataPeriod;
+    const silence = this.#suspectedStall;
     if (!this.#clientQuota.isWaiting) return false;
     if (this.#hasProgressSinceCheck) {
       this.#hasProgressSinceCheck = false;
-      this.#noDataPeriod = null;
+      this.#suspectedStall = null;
     } else if (silence === null) {
       if (![...this.#streams].some(isReceivingMessage)) return false;
       const begun = {
-        checkCount: 0,
+        checksSoFar: 0,
         isPingAnswered: false,
         isStallConfirmed: false,
-        lastSeenBytesOutsideLimit: 0,
-        memoryUnchangedSinceMs: performance.now(),
+        lastBytesExemptFromTotalLimit: 0,
+        exemptBytesUnchangedSinceMs: performance.now(),
       };
-      this.#noDataPeriod = begun;
+      this.#suspectedStall = begun;
       this.#outbox.ping(() => (begun.isPingAnswered = true));
     } else if (silence.isStallConfirmed) {
       this.#handleStall(silence);
     } else {
       // Act on a stall only at the next check, because data may arrive right after the PING ack.
-      silence.checkCount += 1;
-      silence.isStallConfirmed = silence.isPingAnswered || silence.checkCount >= MAX_CHECKS_WITHOUT_PING_ACK;
+      silence.checksSoFar += 1;
+      silence.isStallConfirmed = silence.isPingAnswered || silence.checksSoFar >= MAX_CHECKS_WITHOUT_PING_ACK;
     }
     return true;
   }
 
-  #handleStall(silence: NoDataPeriod): void {
+  #handleStall(silence: SuspectedUploadStall): void {
     const { reservedBytes, semaphore } = this.#clientQuota;
     const { maxBytes, stallTimeoutMs } = this.#memory.budget;
-    this.#memoryAllowanceBytes = Math.min(2 * reservedBytes, MAX_CONNECTION_MEMORY_FRACTION * maxBytes);
-    this.#grantBeyondLimits(true);
+    this.#bytesReservableWithoutWaiting = Math.min(
+      2 * reservedBytes,
+      MAX_CONNECTION_MEMORY_FRACTION * maxBytes,
+    );
+    this.#grantMemoryBeyondQuota(true);
     if (this.#hasProgressSinceCheck) return;
     // Postpone refusing the waiting requests while other connections' reservations are changing, because they may soon
     // free enough memory.
     if (
-      reservedBytes < this.#memoryAllowanceBytes &&
-      semaphore.bytesOutsideTotalLimit !== silence.lastSeenBytesOutsideLimit
+      reservedBytes < this.#bytesReservableWithoutWaiting &&
+      semaphore.bytesExemptFromTotalLimit !== silence.lastBytesExemptFromTotalLimit
     ) {
-      silence.lastSeenBytesOutsideLimit = semaphore.bytesOutsideTotalLimit;
-      silence.memoryUnchangedSinceMs = performance.now();
+      silence.lastBytesExemptFromTotalLimit = semaphore.bytesExemptFromTotalLimit;
+      silence.exemptBytesUnchangedSinceMs = performance.now();
     }
-    if (performance.now() - silence.memoryUnchangedSinceMs < stallTimeoutMs / 5) return;
-    this.#noDataPeriod = null;
+    if (performance.now() - silence.exemptBytesUnchangedSinceMs < stallTimeoutMs / 5) return;
+    this.#suspectedStall = null;
     // The client may have cancelled the requests that held memory, which ends the deadlock.
     if (![...this.#streams].some(isReceivingMessage)) return;
     this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
@@ -167,6 +170,6 @@ export class UploadDeadlockBreaker {
   }
 }
 
-function isReceivingMessage({ inboundMemory, missingMessageBytes }: Stream): boolean {
-  return inboundMemory?.isGranted === true && missingMessageBytes > 0;
+function isReceivingMessage({ inboundMemory, messageBytesYetToArrive }: Stream): boolean {
+  return inboundMemory?.isGranted === true && messageBytesYetToArrive > 0;
 }

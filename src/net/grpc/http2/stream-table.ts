@@ -1,5 +1,5 @@
 import { binarySearchFirst } from "../../../base/bisect.ts";
-import { ConnectionError, ERROR } from "./frame.ts";
+import { ConnectionError, ERROR_CODE } from "./frame.ts";
 import type { Stream } from "./stream.ts";
 
 /** Ids have 31 bits. The client replaces a connection that has used them up, which takes a billion calls. */
@@ -14,15 +14,15 @@ export class StreamTable {
   /** The highest stream id that the peer has used. */
   #lastPeerStreamId = 0;
   /** The number of closed streams whose handlers are still running. They count against the stream limit. */
-  #lingeringHandlerCount = 0;
+  #closedStreamsWithRunningHandler = 0;
 
   constructor(isClient: boolean) {
     this.#isClient = isClient;
   }
 
   /** The number of streams that are open, or closed with a handler still running. */
-  get size(): number {
-    return this.#openStreams.length + this.#lingeringHandlerCount;
+  get openOrStillHandledCount(): number {
+    return this.#openStreams.length + this.#closedStreamsWithRunningHandler;
   }
 
   get isEmpty(): boolean {
@@ -55,12 +55,13 @@ export class StreamTable {
 
   /** Records the id of a stream that the peer opens. Throws ConnectionError if the id is not allowed. */
   claimPeerStreamId(id: number): void {
-    if (this.#isClient || id % 2 === 0) throw new ConnectionError(ERROR.protocol, `HEADERS for stream ${id}`);
+    if (this.#isClient || id % 2 === 0)
+      throw new ConnectionError(ERROR_CODE.protocol, `HEADERS for stream ${id}`);
     if (id === this.#lastPeerStreamId) {
-      throw new ConnectionError(ERROR.streamClosed, `HEADERS for stream ${id}, which is closed`);
+      throw new ConnectionError(ERROR_CODE.streamClosed, `HEADERS for stream ${id}, which is closed`);
     }
     if (id < this.#lastPeerStreamId) {
-      throw new ConnectionError(ERROR.protocol, `stream ${id} after ${this.#lastPeerStreamId}`);
+      throw new ConnectionError(ERROR_CODE.protocol, `stream ${id} after ${this.#lastPeerStreamId}`);
     }
     this.#lastPeerStreamId = id;
   }
@@ -71,16 +72,16 @@ export class StreamTable {
 
   /**
    * Removes a closed stream. If its handler is still running, the stream counts against the limit until
-   * `releaseLingeringHandler` is called.
+   * `onHandlerFinishedAfterClose` is called.
    */
   remove(stream: Stream): void {
     if (this.#openStreams[0] === stream) this.#openStreams.shift();
     else this.#openStreams.splice(this.#indexOf(stream.id), 1);
-    if (stream.isHandlerRunning) this.#lingeringHandlerCount += 1;
+    if (stream.isHandlerRunning) this.#closedStreamsWithRunningHandler += 1;
   }
 
-  releaseLingeringHandler(): void {
-    this.#lingeringHandlerCount -= 1;
+  onHandlerFinishedAfterClose(): void {
+    this.#closedStreamsWithRunningHandler -= 1;
   }
 
   /** Throws ConnectionError if the stream was never opened (HTTP/2's "idle" state). */
@@ -88,7 +89,7 @@ export class StreamTable {
     const isUsed =
       id % 2 === 1 && (this.#isClient ? id < this.#nextLocalStreamId : id <= this.#lastPeerStreamId);
     if (!isUsed)
-      throw new ConnectionError(ERROR.protocol, `a frame for stream ${id}, which was never opened`);
+      throw new ConnectionError(ERROR_CODE.protocol, `a frame for stream ${id}, which was never opened`);
   }
 
   #indexOf(id: number): number {

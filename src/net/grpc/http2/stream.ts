@@ -5,7 +5,7 @@ import type { MemoryAccount } from "./memory-budget.ts";
 import type { MemoryReservation } from "./memory-semaphore.ts";
 
 /** How a stream ended. */
-export type StreamEnd =
+export type StreamEndReason =
   /** Both sides have sent everything. */
   | { readonly kind: "complete" }
   /** The peer certainly did not process the request: it refused the stream, or was shutting down. */
@@ -15,7 +15,7 @@ export type StreamEnd =
   /** The connection was lost. */
   | { readonly kind: "lost"; readonly reason: string };
 
-export const COMPLETE: StreamEnd = { kind: "complete" };
+export const STREAM_COMPLETED: StreamEndReason = { kind: "complete" };
 
 /** Receives a stream's events. `onClosed` is always the last one. */
 export interface StreamListener {
@@ -28,7 +28,7 @@ export interface StreamListener {
   /** Called when there is no memory for the incoming message. The listener must end the stream. */
   refuse?(reason: string): void;
   /** Called once, when the stream has closed. */
-  onClosed(end: StreamEnd): void;
+  onClosed(end: StreamEndReason): void;
 }
 
 /** Bytes to send, or a function that produces them once flow control, the socket and the memory budget allow it. */
@@ -41,11 +41,11 @@ export interface OutgoingData {
   readonly kind: "data";
   content: OutgoingContent;
   sentBytes: number;
-  readonly isLast: boolean;
+  readonly endsStream: boolean;
   /** Produces the message's next chunk. Null if `content` is the whole message. */
   readonly nextChunk: (() => Uint8Array) | null;
   /** The total size of the chunks not produced yet. */
-  unproducedBytes: number;
+  bytesInRemainingChunks: number;
   /** Whether the first chunk has been sent. */
   hasSentChunk: boolean;
 }
@@ -57,7 +57,7 @@ export interface OutgoingTrailers {
 }
 
 /** Counters of message bytes, which several streams may share. */
-export interface Traffic {
+export interface TrafficCounters {
   sentBytes: number;
   receivedBytes: number;
 }
@@ -78,7 +78,12 @@ export interface StreamOwner {
   };
   readonly outbox: {
     readonly canSendNow: boolean;
-    headers(stream: Stream, fixed: CacheableHeaders, others: readonly HeaderField[], isLast: boolean): void;
+    sendHeaders(
+      stream: Stream,
+      fixed: CacheableHeaders,
+      others: readonly HeaderField[],
+      isLast: boolean,
+    ): void;
     trySendData(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
     scheduleStream(stream: Stream): void;
   };
@@ -116,16 +121,16 @@ export class Stream {
   /** Counts the DATA frames that were sent. */
   sentFrames = 0;
   /** The number of bytes of the incoming message that have not arrived yet. */
-  missingMessageBytes = 0;
+  messageBytesYetToArrive = 0;
   /** The memory reserved for an incoming message that is larger than the window. */
   inboundMemory: MemoryReservation | null = null;
   /** Whether `inboundMemory` is held until `releaseInboundMemory`, rather than only until the message is complete. */
-  keepsInboundMemory = false;
+  keepsInboundMemoryAfterMessage = false;
   /** The memory reserved for an outgoing message that is produced as it is sent. */
   outboundMemory: MemoryReservation | null = null;
   /** Whether `outboundMemory` is held until the stream closes, rather than only until the message is sent. */
-  keepsOutboundMemory = false;
-  traffic: Traffic | null = null;
+  keepsOutboundMemoryUntilClose = false;
+  trafficCounters: TrafficCounters | null = null;
   messageCounts: MessageCounts | null = null;
 
   readonly #owner: StreamOwner;
@@ -147,7 +152,7 @@ export class Stream {
    * identity (header-encoder.ts).
    */
   sendHeaders(fixed: CacheableHeaders, others: readonly HeaderField[] = [], isLast = false): void {
-    if (!this.isClosed) this.#owner.outbox.headers(this, fixed, others, isLast);
+    if (!this.isClosed) this.#owner.outbox.sendHeaders(this, fixed, others, isLast);
   }
 
   sendData(content: OutgoingContent, isLast = false): void {
@@ -157,9 +162,9 @@ export class Stream {
       kind: "data",
       content,
       sentBytes: 0,
-      isLast,
+      endsStream: isLast,
       nextChunk: null,
-      unproducedBytes: 0,
+      bytesInRemainingChunks: 0,
       hasSentChunk: false,
     });
   }
@@ -168,7 +173,7 @@ export class Stream {
    * Sends `head` and `rest` as one DATA frame, bypassing the stream's queue. Returns false if that is not possible
    * right now. Both parts are copied, so the caller may reuse them. The listener's `onDrained` is not called.
    */
-  trySendUnqueued(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
+  trySendWithoutQueueing(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     return !this.isClosed && this.sendQueue.length === 0 && this.#owner.outbox.trySendData(this, head, rest);
   }
 
@@ -179,9 +184,9 @@ export class Stream {
       kind: "data",
       content: nextChunk,
       sentBytes: 0,
-      isLast: false,
+      endsStream: false,
       nextChunk,
-      unproducedBytes: byteLength,
+      bytesInRemainingChunks: byteLength,
       hasSentChunk: false,
     });
   }
@@ -205,11 +210,12 @@ export class Stream {
    * the number of bytes still missing, which is 0 for a complete message.
    */
   openWindowForMessage(missingBytes: number): void {
-    if (this.inboundMemory?.isGranted === true && missingBytes !== this.missingMessageBytes)
+    if (this.inboundMemory?.isGranted === true && missingBytes !== this.messageBytesYetToArrive)
       this.#owner.receiveWindow.deadlockBreaker.recordProgress();
-    this.missingMessageBytes = missingBytes;
+    this.messageBytesYetToArrive = missingBytes;
     if (missingBytes === 0) {
-      if (this.inboundMemory?.isGranted === false || !this.keepsInboundMemory) this.releaseInboundMemory();
+      if (this.inboundMemory?.isGranted === false || !this.keepsInboundMemoryAfterMessage)
+        this.releaseInboundMemory();
     } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.reserveForMessage(this);
   }
 
@@ -227,7 +233,7 @@ export class Stream {
   reserveOutboundMemory(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = this.memory.responseMemory.reserve(bytes, onGranted);
     let seenFrames = -1;
-    claim.isStalled = () => {
+    claim.hasClientStoppedReading = () => {
       const hasMoved = seenFrames !== this.sentFrames;
       seenFrames = this.sentFrames;
       return !hasMoved && this.sendWindowBytes <= 0;

@@ -6,7 +6,7 @@ import { frameMessage } from "../message.ts";
 import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
-import type { Task, TurnQueue } from "./turn-queue.ts";
+import type { Task, FairScheduler } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 /** How many messages of one stream are served at a time. */
@@ -18,34 +18,38 @@ const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
  * Handles one request, and resolves to its response. Rejecting with a GrpcError fails the call. Any other rejection is
  * a bug, and ends the process.
  */
-export type ServeMessage = (request: Buffer) => Promise<Buffer>;
+export type RequestMessageHandler = (request: Buffer) => Promise<Buffer>;
 
 /**
  * Returns a streaming method that handles each message as a separate request, and responds in request order. `begin` is
  * called once per stream, and returns the stream's message handler. Calling `fail` ends the stream as if that handler
  * had rejected.
  */
-export function requestResponseStream(
-  begin: (call: ServerCall, fail: (error: unknown) => void) => ServeMessage,
-  turns: TurnQueue,
+export function streamingMethodAnsweringInOrder(
+  begin: (call: ServerCall, fail: (error: unknown) => void) => RequestMessageHandler,
+  turns: FairScheduler,
 ): Method {
   return (call) => new RequestResponseHandler(call, begin, turns);
 }
 
 class RequestResponseHandler implements CallHandler, Task {
   readonly #call: ServerCall;
-  readonly #serveMessage: ServeMessage;
-  readonly #scheduler: TurnQueue;
+  readonly #serveMessage: RequestMessageHandler;
+  readonly #scheduler: FairScheduler;
   readonly #deadlineTimer: { cancel(): void } | null;
   /** The received requests, and how many of them have been started. */
-  #requests: Buffer[] = [];
+  #receivedRequests: Buffer[] = [];
   #startedRequestCount = 0;
   /** One response slot for each request in flight, in request order. */
   readonly #responseSlots: { response: Buffer | null }[] = [];
   #awaitsScheduler = false;
   #hasClientFinished = false;
 
-  constructor(call: ServerCall, begin: Parameters<typeof requestResponseStream>[0], turns: TurnQueue) {
+  constructor(
+    call: ServerCall,
+    begin: Parameters<typeof streamingMethodAnsweringInOrder>[0],
+    turns: FairScheduler,
+  ) {
     this.#call = call;
     this.#scheduler = turns;
     const { remainingMs } = call;
@@ -60,7 +64,7 @@ class RequestResponseHandler implements CallHandler, Task {
     if (call.isOver) return;
     if (message.length <= CALL_OVERHEAD_BYTES) call.record.request ??= message;
     call.chargeMemory(message.length + MESSAGE_OVERHEAD_BYTES);
-    this.#requests.push(message);
+    this.#receivedRequests.push(message);
     this.#startQueuedRequests(false);
   }
 
@@ -89,7 +93,7 @@ class RequestResponseHandler implements CallHandler, Task {
   #startQueuedRequests(isOwnTurn: boolean): void {
     const call = this.#call;
     for (let hasTime = isOwnTurn; !call.isOver && !this.#awaitsScheduler; hasTime = false) {
-      const request = this.#requests[this.#startedRequestCount];
+      const request = this.#receivedRequests[this.#startedRequestCount];
       if (request === undefined) return this.#readMoreOrFinish();
       if (this.#responseSlots.length >= MAX_IN_FLIGHT_REQUESTS || !call.isDrained) return;
       this.#awaitsScheduler = !hasTime && !this.#scheduler.canRunNow;
@@ -99,7 +103,7 @@ class RequestResponseHandler implements CallHandler, Task {
   }
 
   #readMoreOrFinish(): void {
-    if (this.#startedRequestCount > 0) this.#requests = [];
+    if (this.#startedRequestCount > 0) this.#receivedRequests = [];
     this.#startedRequestCount = 0;
     if (!this.#hasClientFinished) return this.#call.replenishWindow();
     if (this.#responseSlots.length > 0) return;

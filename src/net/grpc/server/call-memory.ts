@@ -13,7 +13,7 @@ export class CallMemory {
   /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
   decompressor: Pick<RequestDecompressor, "releaseMemory"> | null = null;
   readonly #stream: Stream;
-  #handlerReservation: MemoryReservation | null = null;
+  #memoryReservedForHandler: MemoryReservation | null = null;
   #onResponseMemoryGranted: (() => void) | null = null;
   #hasCallEnded = false;
 
@@ -22,8 +22,8 @@ export class CallMemory {
   }
 
   /** Keeps the memory reservation for receiving the request until the call has also reserved memory to run its handler. */
-  keepRequestMemory(): void {
-    this.#stream.keepsInboundMemory = true;
+  keepRequestMemoryUntilHandlerRuns(): void {
+    this.#stream.keepsInboundMemoryAfterMessage = true;
   }
 
   /**
@@ -32,12 +32,12 @@ export class CallMemory {
    */
   reserveForHandler(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
-    this.#handlerReservation = stream.memory.handlerMemory.reserve(bytes, () => {
+    this.#memoryReservedForHandler = stream.memory.handlerMemory.reserve(bytes, () => {
       stream.releaseInboundMemory();
       waiter.granted();
     });
-    if (this.#handlerReservation.isGranted) stream.releaseInboundMemory();
-    return this.#handlerReservation.isGranted;
+    if (this.#memoryReservedForHandler.isGranted) stream.releaseInboundMemory();
+    return this.#memoryReservedForHandler.isGranted;
   }
 
   /**
@@ -45,7 +45,7 @@ export class CallMemory {
    * that thousands of waiting calls do not exhaust the server's memory budget.
    */
   releaseHandlerMemory(): void {
-    this.#handlerReservation?.release();
+    this.#memoryReservedForHandler?.release();
   }
 
   /**
@@ -77,21 +77,21 @@ export class CallMemory {
    * holds, such as the request. That reservation then counts only against this client's limit, so that a client that
    * reads slowly does not block other clients.
    */
-  reserveProxiedResponse(bytes: number, keptBytes: number): boolean {
+  reserveForProxiedResponse(bytes: number, keptBytes: number): boolean {
     if (this.#hasCallEnded) return false;
     const stream = this.#stream;
-    stream.keepsOutboundMemory = true;
+    stream.keepsOutboundMemoryUntilClose = true;
     const departure = (stream.outboundMemory ??= stream.memory.responseMemory.reserve(bytes, () =>
       this.#onResponseMemoryGranted?.(),
     ));
     departure.resize(bytes);
-    this.#handlerReservation?.exemptFromTotalLimit();
-    this.#handlerReservation?.resize(CALL_OVERHEAD_BYTES + keptBytes);
+    this.#memoryReservedForHandler?.exemptFromTotalLimit();
+    this.#memoryReservedForHandler?.resize(CALL_OVERHEAD_BYTES + keptBytes);
     return departure.isGranted;
   }
 
   /** Reserves memory for one message of a proxied stream. The caller must release it. */
-  reserveProxiedMessage(bytes: number, onGranted: () => void): MemoryReservation {
+  reserveForProxiedMessage(bytes: number, onGranted: () => void): MemoryReservation {
     return this.#stream.reserveOutboundMemory(bytes, onGranted);
   }
 
@@ -103,11 +103,12 @@ export class CallMemory {
 
   /** Releases a finished handler's memory, except for the bytes that the client has yet to read. */
   onHandlerFinished(hasLongMessage: boolean): void {
-    const { unsentBytes, keepsOutboundMemory } = this.#stream;
-    if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemory) return this.releaseHandlerMemory();
+    const { unsentBytes, keepsOutboundMemoryUntilClose } = this.#stream;
+    if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemoryUntilClose)
+      return this.releaseHandlerMemory();
     // Count the unread response against this client's limit, so that a client that stops reading cannot keep starting
     // calls.
-    this.#handlerReservation?.exemptFromTotalLimit();
-    this.#handlerReservation?.resize(unsentBytes);
+    this.#memoryReservedForHandler?.exemptFromTotalLimit();
+    this.#memoryReservedForHandler?.resize(unsentBytes);
   }
 }

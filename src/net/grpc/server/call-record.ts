@@ -15,9 +15,9 @@ export class CallRecord {
    */
   onBytesSent: ((bytes: number) => void) | null = null;
   /** How many times this call's work has yielded to other calls. */
-  yieldCount = 0;
+  timesYieldedToOtherCalls = 0;
   /** The period for which a rate limit delayed the call, or null if none did. */
-  rateLimitDelay: { readonly beganMs: number; endedMs: number | null } | null = null;
+  rateLimitedPeriod: { readonly beganMs: number; endedMs: number | null } | null = null;
   /** The start and end of the handler's wait for other servers. */
   raftWaitBeganAtMs = 0;
   raftWaitEndedAtMs = 0;

@@ -19,9 +19,9 @@ export class ConnectionLimit {
   refusedConnectionCount = 0;
   readonly max: number;
   readonly #maxOverLimitConnections: number;
-  readonly #ports = new Set<PortConnections>();
+  readonly #ports = new Set<PortAdmissionControl>();
   readonly #sockets = new Set<ByteStream>();
-  /** The connections that `#closeOldestTlsRejected` has not examined yet, oldest first. */
+  /** The connections that `#closeOldestUnverifiedTlsSocket` has not examined yet, oldest first. */
   readonly #evictionCandidates = new Set<ByteStream>();
 
   /**
@@ -34,7 +34,7 @@ export class ConnectionLimit {
   }
 
   /** The number of open connections, excluding the spare ones accepted beyond the limit. */
-  get count(): number {
+  get openCountWithinLimit(): number {
     return this.#sockets.size;
   }
 
@@ -42,17 +42,17 @@ export class ConnectionLimit {
     return Math.floor(this.#maxOverLimitConnections / Math.max(1, this.#ports.size));
   }
 
-  addPort(port: PortConnections): void {
+  addPort(port: PortAdmissionControl): void {
     this.#ports.add(port);
   }
 
-  removePort(port: PortConnections): void {
+  removePort(port: PortAdmissionControl): void {
     this.#ports.delete(port);
   }
 
   /** Counts the connection until it closes. Returns false if the limit is reached. */
   tryAdd(socket: ByteStream): boolean {
-    if (this.#sockets.size >= this.max && !this.#closeOldestTlsRejected()) return false;
+    if (this.#sockets.size >= this.max && !this.#closeOldestUnverifiedTlsSocket()) return false;
     this.#sockets.add(socket);
     this.#evictionCandidates.add(socket);
     socket.once("close", () => {
@@ -66,7 +66,7 @@ export class ConnectionLimit {
    * Closes the oldest connection that has not passed the port's TLS checks, so that clients without a certificate
    * cannot use up the connection limit. Returns false if there is no such connection.
    */
-  #closeOldestTlsRejected(): boolean {
+  #closeOldestUnverifiedTlsSocket(): boolean {
     for (const socket of this.#evictionCandidates) {
       this.#evictionCandidates.delete(socket);
       if ((socket.refusal ?? null) === null) continue;
@@ -78,11 +78,11 @@ export class ConnectionLimit {
 }
 
 /** Admits the connections of one port. */
-export class PortConnections {
+export class PortAdmissionControl {
   readonly limit: ConnectionLimit;
   readonly #onRefused: (socket: ByteStream, reason: string) => void;
   /** The connections accepted beyond the limit, oldest first, each mapped to whether a member uses it. */
-  readonly #isMemberByOverLimitSocket = new Map<ByteStream, boolean>();
+  readonly #overLimitSocketsWithMemberFlag = new Map<ByteStream, boolean>();
 
   constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
     this.limit = limit;
@@ -99,18 +99,20 @@ export class PortConnections {
    */
   admit(socket: ByteStream): boolean {
     if (this.limit.tryAdd(socket)) return true;
-    this.#isMemberByOverLimitSocket.set(socket, false);
-    socket.once("close", () => this.#isMemberByOverLimitSocket.delete(socket));
-    if (this.#isMemberByOverLimitSocket.size <= this.limit.overLimitSlotsPerPort) return true;
-    const [oldest] = this.#isMemberByOverLimitSocket.entries().find(([, isMember]) => !isMember) ?? [socket];
-    this.#isMemberByOverLimitSocket.delete(oldest);
+    this.#overLimitSocketsWithMemberFlag.set(socket, false);
+    socket.once("close", () => this.#overLimitSocketsWithMemberFlag.delete(socket));
+    if (this.#overLimitSocketsWithMemberFlag.size <= this.limit.overLimitSlotsPerPort) return true;
+    const [oldest] = this.#overLimitSocketsWithMemberFlag.entries().find(([, isMember]) => !isMember) ?? [
+      socket,
+    ];
+    this.#overLimitSocketsWithMemberFlag.delete(oldest);
     this.#recordRefusal(oldest);
     oldest.destroy();
     return oldest !== socket;
   }
 
   isOverLimit(socket: ByteStream): boolean {
-    return this.#isMemberByOverLimitSocket.size > 0 && this.#isMemberByOverLimitSocket.has(socket);
+    return this.#overLimitSocketsWithMemberFlag.size > 0 && this.#overLimitSocketsWithMemberFlag.has(socket);
   }
 
   /**
@@ -118,9 +120,9 @@ export class PortConnections {
    * ordinary one if a slot has been freed meanwhile.
    */
   admitCall(socket: ByteStream, caller: CallerClass): boolean {
-    if (this.limit.tryAdd(socket)) return this.#isMemberByOverLimitSocket.delete(socket);
-    if (caller === "member") this.#isMemberByOverLimitSocket.set(socket, true);
-    if (caller !== "client" || this.#isMemberByOverLimitSocket.get(socket) === true) return true;
+    if (this.limit.tryAdd(socket)) return this.#overLimitSocketsWithMemberFlag.delete(socket);
+    if (caller === "member") this.#overLimitSocketsWithMemberFlag.set(socket, true);
+    if (caller !== "client" || this.#overLimitSocketsWithMemberFlag.get(socket) === true) return true;
     this.#recordRefusal(socket);
     return false;
   }
@@ -137,7 +139,7 @@ let sharedLimit: ConnectionLimit | null = null;
 export function sharedConnectionLimit(): ConnectionLimit {
   sharedLimit ??= new ConnectionLimit(
     fileDescriptorBudget().maxIncomingConnections,
-    fileDescriptorBudget().peerAndProbeConnections,
+    fileDescriptorBudget().reservedForPeersAndProbes,
   );
   return sharedLimit;
 }

@@ -31,7 +31,7 @@ export class RequestDecompressor implements Handler {
   readonly #fail: (error: GrpcError) => void;
   /** The undelivered messages. The first is being decompressed. */
   #pendingMessages: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
-  #reservation: MemoryReservation | null = null;
+  #memoryReservation: MemoryReservation | null = null;
   #hasClientFinished = false;
   #isClosed = false;
 
@@ -63,7 +63,7 @@ export class RequestDecompressor implements Handler {
 
   /** Releases the decompression memory, once all messages have been delivered. */
   releaseMemory(): void {
-    if (!this.isBusy) this.#reservation?.release();
+    if (!this.isBusy) this.#memoryReservation?.release();
   }
 
   /** Drops undelivered messages and releases their memory, when the call ends. */
@@ -71,7 +71,7 @@ export class RequestDecompressor implements Handler {
     this.#isClosed = true;
     for (const { bytes } of this.#pendingMessages.splice(0))
       this.#stream.chargeMemory(-bytes.length - MESSAGE_OVERHEAD_BYTES);
-    this.#reservation?.release();
+    this.#memoryReservation?.release();
   }
 
   #add(bytes: Buffer, isCompressed: boolean): void {
@@ -85,9 +85,9 @@ export class RequestDecompressor implements Handler {
     const announced = bytes.length < 4 ? 0 : bytes.readUInt32LE(bytes.length - 4);
     const claimed = Math.max(MIN_RESERVATION_BYTES, Math.min(announced, this.#maxMessageBytes));
     const start = (): void => runSerially(() => this.#inflate(bytes));
-    this.#reservation?.release();
-    this.#reservation = this.#stream.memory.decompressionMemory.reserve(claimed, start);
-    if (this.#reservation.isGranted) start();
+    this.#memoryReservation?.release();
+    this.#memoryReservation = this.#stream.memory.decompressionMemory.reserve(claimed, start);
+    if (this.#memoryReservation.isGranted) start();
   }
 
   async #inflate(bytes: Buffer): Promise<void> {
@@ -97,8 +97,8 @@ export class RequestDecompressor implements Handler {
     try {
       if (outcome instanceof GrpcError) throw outcome;
       // A unary request may still have to wait in a queue, so its decompressed size stays reserved until the call ends.
-      if (this.#stream.keepsInboundMemory) this.#reservation?.resize(outcome.length);
-      else this.#reservation?.release();
+      if (this.#stream.keepsInboundMemoryAfterMessage) this.#memoryReservation?.resize(outcome.length);
+      else this.#memoryReservation?.release();
       this.#deliverOldestMessage(outcome);
       while (this.#pendingMessages[0]?.isCompressed === false)
         this.#deliverOldestMessage(this.#pendingMessages[0].bytes);

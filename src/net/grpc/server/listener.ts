@@ -2,21 +2,25 @@ import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
 import { describeError, errnoOf, isUnsupportedSyscallError, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/process/umask.ts";
-import type { PortConnections } from "./connection-limit.ts";
+import type { PortAdmissionControl } from "./connection-limit.ts";
 import { withReverseConnections } from "./offered-connection.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";
 import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 
 /** A server's listening sockets, and the connections that they have accepted. */
-export class Listener {
-  readonly #portConnections: PortConnections;
+export class SocketListener {
+  readonly #admissionControl: PortAdmissionControl;
   readonly #tls: ServerTls | null;
   readonly #onConnection: (socket: ByteStream) => void;
   readonly #listeningSockets: TCPSocketListener[] = [];
   readonly #sockets = new Set<ByteStream>();
 
-  constructor(admission: PortConnections, tls: ServerTls | null, onConnection: (socket: ByteStream) => void) {
-    this.#portConnections = admission;
+  constructor(
+    admission: PortAdmissionControl,
+    tls: ServerTls | null,
+    onConnection: (socket: ByteStream) => void,
+  ) {
+    this.#admissionControl = admission;
     this.#tls = tls;
     this.#onConnection = onConnection;
   }
@@ -29,7 +33,7 @@ export class Listener {
    */
   async listen(hosts: readonly string[], port: number): Promise<number> {
     let chosen = port;
-    this.#portConnections.limit.addPort(this.#portConnections);
+    this.#admissionControl.limit.addPort(this.#admissionControl);
     for (const [position, host] of hosts.entries()) {
       try {
         const listener = this.#open(host, chosen);
@@ -51,7 +55,7 @@ export class Listener {
 
   /** Stops listening. Existing connections stay open. */
   close(): void {
-    this.#portConnections.limit.removePort(this.#portConnections);
+    this.#admissionControl.limit.removePort(this.#admissionControl);
     for (const listener of this.#listeningSockets.splice(0)) listener.stop();
   }
 
@@ -78,7 +82,7 @@ export class Listener {
   }
 
   #accept(socket: ByteStream): void {
-    if (!this.#portConnections.admit(socket)) return;
+    if (!this.#admissionControl.admit(socket)) return;
     this.#sockets.add(socket);
     socket.once("close", () => this.#sockets.delete(socket));
     this.#onConnection(socket);

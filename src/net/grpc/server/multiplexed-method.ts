@@ -1,7 +1,7 @@
 /** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
 import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { LENGTH_PREFIX_BYTES } from "../message.ts";
-import { encodeError, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
+import { encodeErrorResponse, CALL_ID_BYTES, MULTIPLEXED_HEADER } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
@@ -10,7 +10,7 @@ import type { CallHandler, Method, ServerCall } from "./server-call.ts";
  * Serves one multiplexed request, and calls `answer` exactly once. The request's metadata comes from the shared
  * `stream`. That stream may have been open for days, so check the caller's permissions for every request.
  */
-export type ServeMultiplexed = (
+export type MultiplexedRequestHandler = (
   request: Buffer,
   stream: ServerCall,
   answer: (outcome: Uint8Array | GrpcError) => void,
@@ -24,18 +24,18 @@ const HEADER_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES + CALL_ID_BYTES + 1);
  * Wraps `method` so that it also accepts many calls multiplexed on one stream. Such calls bypass the fair scheduler, so
  * use this only for high-priority methods between members.
  */
-export function withMultiplexing(method: Method, serve: ServeMultiplexed): Method {
+export function withMultiplexing(method: Method, serve: MultiplexedRequestHandler): Method {
   return (call) =>
     call.header(MULTIPLEXED_HEADER) === null ? method(call) : new MultiplexedCalls(call, serve);
 }
 
 class MultiplexedCalls implements CallHandler {
   readonly #stream: ServerCall;
-  readonly #serve: ServeMultiplexed;
+  readonly #serve: MultiplexedRequestHandler;
   #inFlightCount = 0;
   #hasClientFinished = false;
 
-  constructor(stream: ServerCall, serve: ServeMultiplexed) {
+  constructor(stream: ServerCall, serve: MultiplexedRequestHandler) {
     this.#stream = stream;
     this.#serve = serve;
     stream.markHandlerRunning();
@@ -54,7 +54,7 @@ class MultiplexedCalls implements CallHandler {
     this.#serve(sliceOrCopy(message, REQUEST_BODY_OFFSET, message.length), stream, (outcome) => {
       this.#inFlightCount -= 1;
       stream.chargeMemory(-heldBytes);
-      if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeError(outcome));
+      if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeErrorResponse(outcome));
       else this.#send(id, STATUS.ok, outcome);
       if (this.#hasClientFinished) this.onClientFinished();
     });
@@ -77,7 +77,7 @@ class MultiplexedCalls implements CallHandler {
     HEADER_SCRATCH.writeUInt32BE(CALL_ID_BYTES + 1 + content.length, 1);
     HEADER_SCRATCH.writeUInt32BE(id, LENGTH_PREFIX_BYTES);
     HEADER_SCRATCH[LENGTH_PREFIX_BYTES + CALL_ID_BYTES] = status;
-    if (!this.#stream.trySendUnqueued(HEADER_SCRATCH, content))
+    if (!this.#stream.trySendWithoutQueueing(HEADER_SCRATCH, content))
       this.#stream.send(Buffer.concat([HEADER_SCRATCH, content]));
   }
 }

@@ -4,7 +4,7 @@ import { openPlain } from "../client/client-socket.ts";
 import { TcpSocket, type ByteStream } from "../tcp-socket.ts";
 
 /** The preamble of a reverse connection. No other protocol on these ports begins with a zero byte. */
-const PREAMBLE = "\0offer ";
+const REVERSE_CONNECTION_PREAMBLE = "\0offer ";
 
 type ReverseConnectionHandler = (connection: ByteStream, text: string) => void;
 
@@ -14,7 +14,7 @@ const handlersByPort = new Map<number, ReverseConnectionHandler>();
 /** Opens a reverse connection to `address`, and sends the short `text` in its preamble. */
 export function openReverseConnection(address: string, ip: string, text: string): ByteStream {
   const connection = openPlain(address, ip);
-  connection.write(Buffer.from(PREAMBLE + text, "latin1"));
+  connection.write(Buffer.from(REVERSE_CONNECTION_PREAMBLE + text, "latin1"));
   return connection;
 }
 
@@ -37,7 +37,10 @@ export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketH
           ? undefined
           : handlersByPort.get(connection.localPort ?? 0);
       connection.hasReceivedBytes = true;
-      if (take === undefined || bytes.toString("latin1", 0, PREAMBLE.length) !== PREAMBLE) {
+      if (
+        take === undefined ||
+        bytes.toString("latin1", 0, REVERSE_CONNECTION_PREAMBLE.length) !== REVERSE_CONNECTION_PREAMBLE
+      ) {
         return void connection.emit("data", bytes);
       }
       socket.data = new TcpSocket(socket);
@@ -45,7 +48,7 @@ export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketH
       socket.data.unixSocketPath = connection.unixSocketPath;
       // Detach the socket from this port's gRPC server, which sees it as closed.
       connection.onClosed();
-      take(socket.data, bytes.toString("latin1", PREAMBLE.length));
+      take(socket.data, bytes.toString("latin1", REVERSE_CONNECTION_PREAMBLE.length));
     },
   };
 }

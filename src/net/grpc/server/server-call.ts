@@ -1,7 +1,7 @@
 /** The server's end of one gRPC call. */
 import { assert } from "../../../base/assert.ts";
 import { RequestDecompressor } from "./gzip-requests.ts";
-import { ERROR } from "../http2/frame.ts";
+import { ERROR_CODE } from "../http2/frame.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, headerValue } from "../http2/request-head.ts";
@@ -9,9 +9,9 @@ import type {
   BytesOrProducer,
   MessageCounts,
   Stream,
-  StreamEnd,
+  StreamEndReason,
   StreamListener,
-  Traffic,
+  TrafficCounters,
 } from "../http2/stream.ts";
 import {
   MessageReader,
@@ -31,7 +31,7 @@ import {
 } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseTimeout } from "../timeout.ts";
-import { TurnQueue } from "./turn-queue.ts";
+import { FairScheduler } from "./turn-queue.ts";
 import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
 
@@ -54,7 +54,7 @@ export interface CallHandler extends MessageReceiver {
 }
 
 /** An empty chunk, with which a slow producer asks to be called again in a later turn of the event loop. */
-export const YIELD_CHUNK: Uint8Array = new Uint8Array(0);
+export const CHUNK_NOT_READY_YET: Uint8Array = new Uint8Array(0);
 
 /** A message that is produced in chunks as it is sent, so that it neither takes much memory nor blocks the event loop. */
 export interface ChunkedMessage {
@@ -82,7 +82,7 @@ const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip")
  * Spreads error responses over several turns of the event loop. Otherwise a flood of calls to an unknown method, only
  * 141 KB in total, would stall a leader for seconds. A queued call still counts against its connection's stream limit.
  */
-const errorResponseQueue = new TurnQueue();
+const errorResponseQueue = new FairScheduler();
 
 export class ServerCall implements StreamListener {
   /** Called when the client cancels the call or the connection is lost. */
@@ -100,7 +100,7 @@ export class ServerCall implements StreamListener {
    * Bit N is set if a request header has a name of length N, modulo 32. If the bit for a name's length is clear,
    * `header` knows without a search that the header is absent.
    */
-  #headerNameLengthMask = 0;
+  #bitsetOfHeaderNameLengths = 0;
   readonly #stream: Stream;
   /** The call's deadline as a `performance.now()` time, or null if it has none. */
   readonly #deadlineMs: number | null;
@@ -126,7 +126,7 @@ export class ServerCall implements StreamListener {
     this.connection = connection;
     this.#stream = stream;
     this.#requestHeaders = fields;
-    for (const { name } of fields) this.#headerNameLengthMask |= 1 << name.length;
+    for (const { name } of fields) this.#bitsetOfHeaderNameLengths |= 1 << name.length;
     this.memory = new CallMemory(stream);
     const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
@@ -168,7 +168,7 @@ export class ServerCall implements StreamListener {
 
   /** Returns the first value of the request header `name`, or null if the header is absent. */
   header(name: string): string | null {
-    return (this.#headerNameLengthMask & (1 << name.length)) === 0
+    return (this.#bitsetOfHeaderNameLengths & (1 << name.length)) === 0
       ? null
       : headerValue(this.#requestHeaders, name);
   }
@@ -199,9 +199,9 @@ export class ServerCall implements StreamListener {
   }
 
   /** Makes this call count its bytes in `traffic` and its messages in `messages`. */
-  attachTrafficCounters(traffic: Traffic, messages: MessageCounts): void {
+  attachTrafficCounters(traffic: TrafficCounters, messages: MessageCounts): void {
     this.#stream.messageCounts = messages;
-    this.#stream.traffic = traffic;
+    this.#stream.trafficCounters = traffic;
     // Include the bytes that arrived before the counters were attached, while the call was deferred (held-call.ts).
     traffic.receivedBytes += this.record.receivedBytes;
   }
@@ -238,11 +238,11 @@ export class ServerCall implements StreamListener {
   /** Sends a framed message (message.ts). If `message` is a function, it is called once its result can be sent. */
   send(message: BytesOrProducer): void {
     if (!this.#isOver && this.#stream.messageCounts !== null) this.#stream.messageCounts.sent += 1;
-    this.sendPart(message);
+    this.sendPartOfMessage(message);
   }
 
   /** Sends the first part of a length-prefixed message. The caller passes the last part to `send`. */
-  sendPart(part: BytesOrProducer): void {
+  sendPartOfMessage(part: BytesOrProducer): void {
     if (this.#isOver) return;
     this.sendHeaders();
     if (typeof part !== "function") this.record.countSent(part.length);
@@ -300,10 +300,10 @@ export class ServerCall implements StreamListener {
     const isGo = this.header("user-agent")?.includes("grpc-go/") === true;
     if (isDataLoss(error) && !(isRepeatable && isGo)) {
       this.#cancel(error.status, false);
-      stream.sendHeaders(NO_FIELDS, errorTrailers(error), true);
+      stream.sendHeaders(NO_HEADER_FIELDS, errorTrailers(error), true);
     } else {
       const asksAgain = isRepeatable && error.status === STATUS.dataLoss;
-      stream.reset(asksAgain ? ERROR.refusedStream : ERROR.internal, error.message);
+      stream.reset(asksAgain ? ERROR_CODE.refusedStream : ERROR_CODE.internal, error.message);
     }
   }
 
@@ -312,7 +312,7 @@ export class ServerCall implements StreamListener {
     if (!this.#isOver) {
       this.sendHeaders();
       LENGTH_PREFIX_SCRATCH.writeUInt32BE(message.length, 1);
-      if (!this.trySendUnqueued(LENGTH_PREFIX_SCRATCH, message)) sendMessage(this, message);
+      if (!this.trySendWithoutQueueing(LENGTH_PREFIX_SCRATCH, message)) sendMessage(this, message);
     }
     this.end();
   }
@@ -321,9 +321,9 @@ export class ServerCall implements StreamListener {
    * Sends a framed message, given as `head` and `rest`, without queueing it. Returns false if it cannot be sent now.
    * The headers must have been sent.
    */
-  trySendUnqueued(head: Uint8Array, rest: Uint8Array): boolean {
+  trySendWithoutQueueing(head: Uint8Array, rest: Uint8Array): boolean {
     const stream = this.#stream;
-    if (this.#isOver || !stream.trySendUnqueued(head, rest)) return false;
+    if (this.#isOver || !stream.trySendWithoutQueueing(head, rest)) return false;
     this.record.countSent(head.length + rest.length);
     if (stream.messageCounts !== null) stream.messageCounts.sent += 1;
     return true;
@@ -364,11 +364,11 @@ export class ServerCall implements StreamListener {
   onData(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
     this.record.receivedBytes += end - start;
-    if (this.#stream.traffic !== null) this.#stream.traffic.receivedBytes += end - start;
+    if (this.#stream.trafficCounters !== null) this.#stream.trafficCounters.receivedBytes += end - start;
     try {
       this.#reader?.read(bytes, start, end);
       if (!isLast || this.#isOver) return;
-      if (this.#reader?.partialBytes !== 0)
+      if (this.#reader?.partialRecordBytes !== 0)
         throw new GrpcError(STATUS.internal, "the call ended within a message");
       (this.#decompressor ?? this.#handler)?.onClientFinished();
     } catch (error) {
@@ -386,7 +386,7 @@ export class ServerCall implements StreamListener {
     this.#failAndCancelHandler(new GrpcError(STATUS.resourceExhausted, reason));
   }
 
-  onClosed({ kind }: StreamEnd): void {
+  onClosed({ kind }: StreamEndReason): void {
     if (this.#chunkedMessageCleanups !== null) for (const finish of this.#chunkedMessageCleanups) finish();
     if (!this.#isHandlerRunning) this.memory.releaseHandlerMemory();
     if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
@@ -444,7 +444,7 @@ export class ServerCall implements StreamListener {
     if (this.#stream.isClosed) return;
     const fields = errorTrailers(error);
     // If no headers were sent yet, use gRPC's Trailers-Only response.
-    if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_FIELDS, fields);
+    if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_HEADER_FIELDS, fields);
     else this.#stream.sendHeaders(RESPONSE_HEADERS, fields, true);
   }
 }
@@ -460,5 +460,5 @@ function errorTrailers({ status, message, trailers, reason }: GrpcError): readon
 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */
 const LENGTH_PREFIX_SCRATCH = Buffer.alloc(LENGTH_PREFIX_BYTES);
-const NO_FIELDS: CacheableHeaders = [];
+const NO_HEADER_FIELDS: CacheableHeaders = [];
 const NO_DATA = Buffer.alloc(0);

@@ -6,23 +6,23 @@ import type { ByteStream } from "../tcp-socket.ts";
 import { Http1Connection, type HttpHandler } from "../http1/http1.ts";
 import { HttpCall } from "../http1/http-call.ts";
 import { Http2Connection, PREFACE } from "../http2/connection.ts";
-import { FRAME, FRAME_HEADER_BYTES } from "../http2/frame.ts";
+import { FRAME_TYPE, FRAME_HEADER_BYTES } from "../http2/frame.ts";
 import type { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import { parseRequestHead, headerValue } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
 import {
-  PortConnections,
+  PortAdmissionControl,
   sharedConnectionLimit,
   type CallerClass,
   type ConnectionLimit,
 } from "./connection-limit.ts";
-import { Listener } from "./listener.ts";
+import { SocketListener } from "./listener.ts";
 import { ServerCall, type Method } from "./server-call.ts";
 import { describeSocketError } from "../socket-problem.ts";
 import { GrpcError, HTTP2_REQUIRED_ERROR, STATUS } from "../status.ts";
 import { TLS_HANDSHAKE_BYTE, type ServerTls } from "../tls/tls-port.ts";
-import { TurnQueue } from "./turn-queue.ts";
+import { FairScheduler } from "./turn-queue.ts";
 
 export interface GrpcServerOptions {
   /** The methods to serve, by path: "/package.Service/Method". */
@@ -70,7 +70,7 @@ export interface GrpcServerOptions {
   /** Called when a connection is closed because its client misbehaved or holds too much memory. */
   readonly onDropped?: (clientAddress: string, reason: string) => void;
   /** The fair scheduler for the connections' work. By default the server creates its own. */
-  readonly turns?: TurnQueue;
+  readonly turns?: FairScheduler;
   /**
    * Returns whether a method has priority. Once a connection has made an authorized call to such a method, the
    * connection bypasses the scheduler and never waits for memory.
@@ -96,11 +96,11 @@ const DRAIN_POLL_INTERVAL_MS = 5;
 
 export class GrpcServer {
   readonly #options: GrpcServerOptions;
-  readonly #listener: Listener;
-  readonly #portConnections: PortConnections;
+  readonly #listener: SocketListener;
+  readonly #admissionControl: PortAdmissionControl;
   readonly #connections = new Map<{ drain(): void }, ByteStream>();
   readonly #memoryBudget: MemoryBudget;
-  readonly #scheduler: TurnQueue;
+  readonly #scheduler: FairScheduler;
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #defersHandshake: boolean;
@@ -113,19 +113,19 @@ export class GrpcServer {
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memoryBudget = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
-    this.#scheduler = options.turns ?? new TurnQueue();
+    this.#scheduler = options.turns ?? new FairScheduler();
     const limit = options.connectionLimit ?? sharedConnectionLimit();
-    this.#portConnections = new PortConnections(limit, (socket, reason) =>
+    this.#admissionControl = new PortAdmissionControl(limit, (socket, reason) =>
       this.#reportRefused(socket, reason),
     );
-    this.#listener = new Listener(this.#portConnections, options.tls ?? null, (socket) =>
+    this.#listener = new SocketListener(this.#admissionControl, options.tls ?? null, (socket) =>
       this.#serve(socket, this.#defersHandshake),
     );
   }
 
   /** The memory currently charged to all connections. */
-  get heldBytes(): number {
-    return this.#memoryBudget.heldBytes;
+  get chargedMemoryBytes(): number {
+    return this.#memoryBudget.totalChargedBytes;
   }
 
   /** Listens on `port` at every host, and resolves to the port in use (`Listener.listen`). */
@@ -166,7 +166,7 @@ export class GrpcServer {
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      const isUnanswered = speaksLast && this.#defersHandshake && isHttp2WithoutRequest(received);
+      const isUnanswered = speaksLast && this.#defersHandshake && isHttp2BeforeFirstRequest(received);
       if (isUnanswered) this.#deferredHandshakes.add(resume);
       if (isUnanswered && (socket.refusal ?? null) === null) clearTimeout(timer);
       if (received.length < HTTP2_PREFACE_PREFIX.length || isUnanswered) {
@@ -199,7 +199,7 @@ export class GrpcServer {
         const handle = refusal === null ? this.#http1Handler(socket) : this.#httpHandler(refusal);
         const connection = new Http1Connection(socket, {
           memory,
-          handle,
+          handleRequest: handle,
           setCloseTimeout: closeAfter,
           maxBodyBytes: this.#maxBodyBytes,
         });
@@ -224,7 +224,8 @@ export class GrpcServer {
       if (!(connection instanceof Http2Connection)) connection.drain();
       // Keep other members' connections open. Also keep in-process connections, because in-flight requests still need
       // them.
-      else if (!connection.memory.hasPriority && socket.isInternal !== true) connection.announceDrain();
+      else if (!connection.memory.isHighPriorityConnection && socket.isInternal !== true)
+        connection.announceDrain();
     }
     const startMs = performance.now();
     for (let waitedMs = 0; waitedMs < unaryMs; waitedMs = performance.now() - startMs) {
@@ -318,15 +319,15 @@ export class GrpcServer {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
       const method = findAuthorizedMethod(this.#options, call, head.path);
-      if (this.#portConnections.isOverLimit(socket)) {
-        isAdmitted = this.#portConnections.admitCall(
+      if (this.#admissionControl.isOverLimit(socket)) {
+        isAdmitted = this.#admissionControl.admitCall(
           socket,
           this.#options.classifyCaller?.(head.path) ?? "client",
         );
-        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#portConnections.refusalMessage);
+        if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admissionControl.refusalMessage);
       }
       call.dispatchTo(method, typeof limit === "number" ? limit : limit(head.path));
-      if (this.#options.isUrgent?.(head.path) === true) stream.memory.hasPriority = true;
+      if (this.#options.isUrgent?.(head.path) === true) stream.memory.isHighPriorityConnection = true;
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
       call.fail(error);
@@ -346,7 +347,7 @@ export function findAuthorizedMethod(options: GrpcServerOptions, call: ServerCal
 }
 
 function isPriorityConnection(connection: object): boolean {
-  return connection instanceof Http2Connection && connection.memory.hasPriority;
+  return connection instanceof Http2Connection && connection.memory.isHighPriorityConnection;
 }
 
 function hasUnaryCall(connection: object): boolean {
@@ -355,7 +356,7 @@ function hasUnaryCall(connection: object): boolean {
 }
 
 /** Returns whether `received` is the start of an HTTP/2 connection that has not sent a HEADERS frame yet. */
-function isHttp2WithoutRequest(received: Buffer): boolean {
+function isHttp2BeforeFirstRequest(received: Buffer): boolean {
   if (
     !received.subarray(0, HTTP2_PREFACE_PREFIX.length).equals(HTTP2_PREFACE_PREFIX) ||
     received.length > 1024
@@ -364,7 +365,7 @@ function isHttp2WithoutRequest(received: Buffer): boolean {
   let at = PREFACE.length;
   // A frame begins with its length and its type.
   for (; at + 4 <= received.length; at += FRAME_HEADER_BYTES + received.readUIntBE(at, 3))
-    if (received[at + 3] === FRAME.headers) return false;
+    if (received[at + 3] === FRAME_TYPE.headers) return false;
   return true;
 }
 

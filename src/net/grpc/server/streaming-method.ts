@@ -2,23 +2,26 @@ import { describeError } from "../../../base/errors.ts";
 import { MessageStream } from "../message-stream.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
-import { TurnQueue } from "./turn-queue.ts";
+import { FairScheduler } from "./turn-queue.ts";
 import { throwError } from "../tcp-socket.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
-const DEFAULT_TURN_QUEUE = new TurnQueue();
+const DEFAULT_FAIR_SCHEDULER = new FairScheduler();
 
 /**
  * Serves a bidirectional streaming call. The call succeeds when the promise resolves. If the promise rejects with a
  * GrpcError, the client gets that error. The promise must settle soon after `ServerStream.signal` aborts.
  */
-export type ServeStream = (stream: ServerStream) => Promise<void>;
+export type ServerStreamHandler = (stream: ServerStream) => Promise<void>;
 
 /**
  * Returns a streaming method. It yields to the scheduler `turns` between messages, so that a flood of empty messages
  * cannot stall the server.
  */
-export function streaming(serve: ServeStream, turns: TurnQueue = DEFAULT_TURN_QUEUE): Method {
+export function streamingMethod(
+  serve: ServerStreamHandler,
+  turns: FairScheduler = DEFAULT_FAIR_SCHEDULER,
+): Method {
   return (call) => {
     const stream = new ServerStream(call, turns);
     void runStreamHandler(serve, stream);
@@ -26,7 +29,7 @@ export function streaming(serve: ServeStream, turns: TurnQueue = DEFAULT_TURN_QU
   };
 }
 
-async function runStreamHandler(serve: ServeStream, stream: ServerStream): Promise<void> {
+async function runStreamHandler(serve: ServerStreamHandler, stream: ServerStream): Promise<void> {
   const { call } = stream;
   call.markHandlerRunning();
   try {
@@ -47,9 +50,9 @@ export class ServerStream extends MessageStream implements CallHandler {
   readonly call: ServerCall;
   readonly #cancellation = new AbortController();
   readonly #deadlineTimer: { cancel(): void } | null;
-  readonly #scheduler: TurnQueue;
+  readonly #scheduler: FairScheduler;
 
-  constructor(call: ServerCall, turns: TurnQueue) {
+  constructor(call: ServerCall, turns: FairScheduler) {
     super();
     this.#scheduler = turns;
     this.call = call;

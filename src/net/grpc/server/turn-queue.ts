@@ -3,32 +3,32 @@ import { binarySearchFirst } from "../../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TIME_SLICE_MS = 5;
 
-/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about MAX_PAUSE_AFTER_BULK_MS. */
-const MAX_TURNS_PAUSED_AFTER_BULK = 3;
-const MAX_PAUSE_AFTER_BULK_MS = 1;
+/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about MAX_IDLE_MS_AFTER_BULK_WORK. */
+const MAX_IDLE_TURNS_AFTER_BULK_WORK = 3;
+const MAX_IDLE_MS_AFTER_BULK_WORK = 1;
 
 /**
  * `pauseAfterBulkWork` takes effect only if the current time slice has lasted this many times as long as the gap
  * between slices, in which the event loop does its other work. Otherwise the pauses could starve the queued tasks when
  * the event loop is busy.
  */
-const MIN_TASK_TO_LOOP_TIME_RATIO = 2;
+const MIN_SLICE_TO_GAP_RATIO_FOR_PAUSE = 2;
 /** How many recent gaps between runs of tasks are kept. The shortest gap estimates the time of the event loop's other work. */
-const SLICE_GAP_SAMPLE_COUNT = 12;
+const GAPS_BETWEEN_SLICES_TO_REMEMBER = 12;
 
 export interface Task {
   run(): void;
 }
 
 /** Abstracts time and the event loop, so that the simulator can replace them. */
-export interface TurnClock {
+export interface EventLoopClock {
   nowMs(): number;
   setTimer(delayMs: number, action: () => void): { cancel(): void };
   /** Calls `action` in the next turn of the event loop. */
   defer(action: () => void): void;
 }
 
-const EVENT_LOOP_CLOCK: TurnClock = {
+const EVENT_LOOP_CLOCK: EventLoopClock = {
   nowMs: () => performance.now(),
   setTimer(delayMs, action) {
     const timer = setTimeout(action, delayMs);
@@ -38,7 +38,7 @@ const EVENT_LOOP_CLOCK: TurnClock = {
 };
 
 /** The queued tasks of one owner, such as a connection. */
-interface OwnerQueue {
+interface TasksOfOneOwner {
   readonly tasks: Task[];
   /**
    * How long the owner's tasks have run. When an idle owner becomes active, this value is raised to the level of the
@@ -56,42 +56,45 @@ interface OwnerQueue {
  * Example: A has queued 1,000 tasks of 1 ms, of which five run per turn. When B adds one task, it runs first in the
  * next turn, instead of a second later.
  */
-export class TurnQueue {
-  readonly clock: TurnClock;
-  readonly #queuesByOwner = new WeakMap<object, OwnerQueue>();
+export class FairScheduler {
+  readonly clock: EventLoopClock;
+  readonly #queuesByOwner = new WeakMap<object, TasksOfOneOwner>();
   /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
-  readonly #runnableQueues: OwnerQueue[] = [];
+  readonly #runnableQueues: TasksOfOneOwner[] = [];
   /**
    * The `virtualRuntimeMs` of the owner that was scheduled last. An owner that was idle resumes from this value, so idling earns
    * no credit.
    */
-  #virtualTimeMs = 0;
-  #runningQueue: OwnerQueue | null = null;
+  #minVirtualRuntimeMs = 0;
+  #runningQueue: TasksOfOneOwner | null = null;
   /** When the time slice for tasks ends in this turn of the event loop, or null if no slice has begun. */
   #sliceEndsAtMs: number | null = null;
-  #pauseTurnsLeft = 0;
+  #idleTurnsLeftAfterBulkWork = 0;
   /** When tasks ran last. */
   #lastRunAtMs = 0;
   /**
    * The recent gaps between runs of tasks. The shortest one estimates how long the event loop's other work takes. On a
    * busy machine, most other gaps also include time in which this process was preempted.
    */
-  readonly #recentSliceGapsMs: number[] = Array.from({ length: SLICE_GAP_SAMPLE_COUNT }, () => 0);
+  readonly #recentGapsBetweenTimeSlicesMs: number[] = Array.from(
+    { length: GAPS_BETWEEN_SLICES_TO_REMEMBER },
+    () => 0,
+  );
   readonly #runNextTurn = (): void => {
     const pauseMs = this.clock.nowMs() - this.#lastRunAtMs;
-    if (this.#pauseTurnsLeft > 0 && pauseMs < MAX_PAUSE_AFTER_BULK_MS) {
-      this.#pauseTurnsLeft -= 1;
+    if (this.#idleTurnsLeftAfterBulkWork > 0 && pauseMs < MAX_IDLE_MS_AFTER_BULK_WORK) {
+      this.#idleTurnsLeftAfterBulkWork -= 1;
       return this.clock.defer(this.#runNextTurn);
     }
-    this.#pauseTurnsLeft = 0;
+    this.#idleTurnsLeftAfterBulkWork = 0;
     this.#sliceEndsAtMs = null;
     if (this.#runnableQueues.length === 0) return;
-    this.#recentSliceGapsMs.shift();
-    this.#recentSliceGapsMs.push(pauseMs);
+    this.#recentGapsBetweenTimeSlicesMs.shift();
+    this.#recentGapsBetweenTimeSlicesMs.push(pauseMs);
     this.#runTasks();
   };
 
-  constructor(clock: TurnClock = EVENT_LOOP_CLOCK) {
+  constructor(clock: EventLoopClock = EVENT_LOOP_CLOCK) {
     this.clock = clock;
   }
 
@@ -100,7 +103,7 @@ export class TurnQueue {
     return (
       this.#runnableQueues.length === 0 &&
       this.#runningQueue === null &&
-      this.clock.nowMs() < this.#ensureSliceDeadlineMs()
+      this.clock.nowMs() < this.#ensureSliceAndGetDeadlineMs()
     );
   }
 
@@ -109,22 +112,23 @@ export class TurnQueue {
     if (lane === undefined) this.#queuesByOwner.set(owner, (lane = { tasks: [], virtualRuntimeMs: 0 }));
     lane.tasks.push(task);
     if (lane.tasks.length === 1 && lane !== this.#runningQueue) this.#makeRunnable(lane);
-    this.#ensureSliceDeadlineMs();
+    this.#ensureSliceAndGetDeadlineMs();
   }
 
   /**
    * Called after a large send, to give small requests priority. Runs no queued tasks for the next few turns of the
-   * event loop, or until MAX_PAUSE_AFTER_BULK_MS has passed.
+   * event loop, or until MAX_IDLE_MS_AFTER_BULK_WORK has passed.
    *
    * A small Put needs two or three turns at each server. Without the pause, it would wait for another large send in
    * every one of those turns.
    */
   pauseAfterBulkWork(): void {
-    const startMs = this.#ensureSliceDeadlineMs() - TIME_SLICE_MS;
+    const startMs = this.#ensureSliceAndGetDeadlineMs() - TIME_SLICE_MS;
     const nowMs = this.clock.nowMs();
-    if (nowMs - startMs < MIN_TASK_TO_LOOP_TIME_RATIO * Math.min(...this.#recentSliceGapsMs)) return;
+    if (nowMs - startMs < MIN_SLICE_TO_GAP_RATIO_FOR_PAUSE * Math.min(...this.#recentGapsBetweenTimeSlicesMs))
+      return;
     this.#sliceEndsAtMs = -Infinity;
-    this.#pauseTurnsLeft = MAX_TURNS_PAUSED_AFTER_BULK;
+    this.#idleTurnsLeftAfterBulkWork = MAX_IDLE_TURNS_AFTER_BULK_WORK;
     this.#lastRunAtMs = nowMs;
   }
 
@@ -135,9 +139,9 @@ export class TurnQueue {
     });
   }
 
-  #makeRunnable(lane: OwnerQueue): void {
+  #makeRunnable(lane: TasksOfOneOwner): void {
     const due = this.#runnableQueues;
-    lane.virtualRuntimeMs = Math.max(lane.virtualRuntimeMs, this.#virtualTimeMs);
+    lane.virtualRuntimeMs = Math.max(lane.virtualRuntimeMs, this.#minVirtualRuntimeMs);
     const place = binarySearchFirst(
       0,
       due.length,
@@ -150,7 +154,7 @@ export class TurnQueue {
    * Returns the time at which the current time slice ends. If no slice has begun, starts one now, and schedules any
    * remaining tasks for the next turn of the event loop.
    */
-  #ensureSliceDeadlineMs(): number {
+  #ensureSliceAndGetDeadlineMs(): number {
     if (this.#sliceEndsAtMs === null) {
       this.#sliceEndsAtMs = this.clock.nowMs() + TIME_SLICE_MS;
       this.clock.defer(this.#runNextTurn);
@@ -159,10 +163,10 @@ export class TurnQueue {
   }
 
   #runTasks(): void {
-    for (let nowMs = this.clock.nowMs(); nowMs < this.#ensureSliceDeadlineMs();) {
+    for (let nowMs = this.clock.nowMs(); nowMs < this.#ensureSliceAndGetDeadlineMs();) {
       const lane = this.#runnableQueues.shift();
       if (lane === undefined) return;
-      this.#virtualTimeMs = lane.virtualRuntimeMs;
+      this.#minVirtualRuntimeMs = lane.virtualRuntimeMs;
       this.#runningQueue = lane;
       lane.tasks.shift()?.run();
       this.#runningQueue = null;
@@ -179,7 +183,7 @@ let turnWaitersTail = Promise.resolve();
 
 /**
  * Resolves for one caller per turn of the event loop, in the order of the calls. Use it to throttle asynchronous work,
- * whose running time a TurnQueue cannot measure.
+ * whose running time a FairScheduler cannot measure.
  */
 export function waitForOwnEventLoopTurn(): Promise<void> {
   turnWaitersTail = turnWaitersTail.then(() => new Promise((resolve) => setImmediate(resolve)));

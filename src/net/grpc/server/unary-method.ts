@@ -1,7 +1,7 @@
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "../status.ts";
-import type { Task, TurnQueue } from "./turn-queue.ts";
+import type { Task, FairScheduler } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 /**
@@ -22,7 +22,7 @@ export type ResponseSizeEstimator = (request: Buffer) => number;
  */
 export function unary(
   serve: ServeUnary,
-  queue: TurnQueue | null = null,
+  queue: FairScheduler | null = null,
   answerSize: ResponseSizeEstimator | null = null,
 ): Method {
   return (call) => new UnaryCall(call, serve, queue, answerSize);
@@ -33,7 +33,7 @@ const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 class UnaryCall implements CallHandler, Task {
   readonly #call: ServerCall;
   readonly #serve: ServeUnary;
-  readonly #scheduler: TurnQueue | null;
+  readonly #scheduler: FairScheduler | null;
   /** The buffered request. It is charged to the connection's memory, because the client may never finish the call. */
   #request: Buffer | null = null;
 
@@ -43,14 +43,14 @@ class UnaryCall implements CallHandler, Task {
   constructor(
     call: ServerCall,
     serve: ServeUnary,
-    queue: TurnQueue | null,
+    queue: FairScheduler | null,
     answerSize: ResponseSizeEstimator | null,
   ) {
     this.#call = call;
     this.#serve = serve;
     this.#scheduler = queue;
     this.#estimateResponseBytes = answerSize;
-    if (queue !== null) call.memory.keepRequestMemory();
+    if (queue !== null) call.memory.keepRequestMemoryUntilHandlerRuns();
   }
 
   get isUnary(): boolean {
@@ -87,7 +87,7 @@ class UnaryCall implements CallHandler, Task {
 
   run(): void {
     const call = this.#call;
-    const request = defined(this.#request, "a request is served once");
+    const request = requireDefined(this.#request, "a request is served once");
     this.#request = null;
     call.chargeMemory(-request.length);
     try {

@@ -52,14 +52,14 @@ export function isForHost(certificate: X509Certificate, host: string): boolean {
  */
 export class RevocationList {
   readonly #path: string;
-  #fileVersion = "";
+  #fileStatFingerprint = "";
   #revokedSerials: readonly RevokedSerials[] = [];
 
   /** Throws RaftKvError "failedPrecondition" if the file cannot be used. */
   constructor(path: string) {
     this.#path = path;
     try {
-      this.#reloadIfChanged();
+      this.#reloadIfFileChanged();
     } catch (error) {
       const what = `${path} cannot be used for TLS: ${describeError(error)}`;
       throw new RaftKvError("failedPrecondition", what, { cause: error });
@@ -72,7 +72,7 @@ export class RevocationList {
    */
   revocationError(chain: Chain): string | null {
     try {
-      this.#reloadIfChanged();
+      this.#reloadIfFileChanged();
     } catch {
       return "the server cannot read its certificate revocation list";
     }
@@ -84,12 +84,12 @@ export class RevocationList {
       : `the certificate with the serial number ${revoked.serialNumber} is revoked`;
   }
 
-  #reloadIfChanged(): void {
+  #reloadIfFileChanged(): void {
     const { ino, size, ctimeMs } = statSync(this.#path);
     const version = `${ino} ${size} ${ctimeMs}`;
-    if (version === this.#fileVersion) return;
+    if (version === this.#fileStatFingerprint) return;
     this.#revokedSerials = parseRevocationLists(readFileSync(this.#path));
-    this.#fileVersion = version;
+    this.#fileStatFingerprint = version;
   }
 }
 

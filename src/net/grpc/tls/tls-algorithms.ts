@@ -53,7 +53,7 @@ export function algorithmProblem(chain: readonly X509Certificate[]): string | nu
   for (const [at, certificate] of chain.entries()) {
     const { signatureAlgorithm, publicKey } = parseCertificateFields(certificate);
     const isTrusted = at === chain.length - 1;
-    const key = keyProblem(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
+    const key = whyPublicKeyIsNotAllowed(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
     if (key !== null)
       return `${describeCertificate(certificate)} has ${key}: issue it again with a key for P-256 or RSA-2048`;
     if (!isTrusted && !ALLOWED_SIGNATURE_OID_PATTERNS.some((pattern) => pattern.test(signatureAlgorithm)))
@@ -66,7 +66,7 @@ export function algorithmProblem(chain: readonly X509Certificate[]): string | nu
  * Describes why a public key is not allowed, or returns null if it is allowed. The DER is parsed here, because
  * `node:crypto` throws on unknown key types.
  */
-function keyProblem(publicKey: DerElement | undefined, maxRsaBits: number): string | null {
+function whyPublicKeyIsNotAllowed(publicKey: DerElement | undefined, maxRsaBits: number): string | null {
   const [identifier, bitString] = parseDerChildren(publicKey);
   const algorithm = identifier?.content.toString("hex") ?? "";
   const content = bitString?.content.subarray(1) ?? Buffer.alloc(0);

@@ -30,7 +30,7 @@ export type CertificatePurpose = "server" | "client";
 export type Chain = readonly X509Certificate[];
 
 export interface ChainPolicy {
-  readonly trustedCas: Chain;
+  readonly trustedCaCertificates: Chain;
   /**
    * The intermediate CAs from this process's own certificate file. They are not trust anchors, but may complete the
    * peer's chain. For example, a peer may send both an expired CA and its renewal. The TLS library exposes only the
@@ -50,14 +50,14 @@ const EXTENDED_KEY_USAGE_OIDS: Readonly<Record<CertificatePurpose, string>> = {
   client: "2b06010505070302",
 };
 const ANY_KEY_USAGE_OID = "551d2500";
-const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION_OID));
+const KNOWN_X509_EXTENSION_OIDS: ReadonlySet<string> = new Set(Object.values(EXTENSION_OID));
 /**
  * The extensions policyMappings, policyConstraints and inhibitAnyPolicy. They restrict a chain even if they are not
  * marked critical.
  */
 const POLICY_EXTENSION_OIDS: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
 /** The errors that the TLS library may report when two CAs have the same name and it picks the wrong one. */
-const WRONG_CA_ERROR_CODES: ReadonlySet<string> = new Set([
+const ERROR_CODES_A_WRONG_CA_MAY_CAUSE: ReadonlySet<string> = new Set([
   "CERT_SIGNATURE_FAILURE",
   "CERT_HAS_EXPIRED",
   "CERT_NOT_YET_VALID",
@@ -97,20 +97,20 @@ export function presentedChain(certificate: DetailedPeerCertificate | undefined)
 export function verifiedChain(
   presented: Chain,
   libraryError: string | null,
-  { trustedCas, intermediates = [], allowsWeak }: ChainPolicy,
+  { trustedCaCertificates, intermediates = [], allowsWeak }: ChainPolicy,
   purpose: CertificatePurpose,
 ): Chain | string {
   if (presented.length === 0) return "there was no certificate";
   const isAccepted = libraryError === null || libraryError === HOST_MISMATCH_CODE;
   if (isAccepted && allowsWeak) return presented;
   try {
-    const strong = chainsWithStrongAlgorithms.getOrInsertComputed(trustedCas, () => new Set());
+    const strong = chainsWithStrongAlgorithms.getOrInsertComputed(trustedCaCertificates, () => new Set());
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
     const considered = isAccepted
       ? presented
       : unionOf(presented.slice(0, MAX_PEER_CERTIFICATES), intermediates);
-    const { chains, deadEnd } = buildCandidateChains(considered, trustedCas);
+    const { chains, deadEnd } = buildCandidateChains(considered, trustedCaCertificates);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The TLS library does not reveal which of the candidate chains it verified. Its acceptance is therefore enough
     // only if none of them uses a weak algorithm. Otherwise at least one chain must pass all the checks below.
@@ -124,7 +124,7 @@ export function verifiedChain(
     if (!isAccepted && valid.length === 0) return problems[0] ?? deadEnd;
     const isAllowed = (chain: Chain): boolean =>
       algorithmProblem(chain) === null &&
-      (isAccepted || isFalseRejection(libraryError, chain, [...trustedCas, ...considered]));
+      (isAccepted || isFalseRejection(libraryError, chain, [...trustedCaCertificates, ...considered]));
     const cause =
       weakness ?? (isAccepted ? deadEnd : `the TLS library refuses the certificate (${libraryError})`);
     return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${ALLOW_WEAK_HINT}`;
@@ -188,7 +188,7 @@ function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boo
   if (libraryError === "UNSPECIFIED") return chain.map(parseCertificateFields).some(hasIpNameConstraints);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));
-  return WRONG_CA_ERROR_CODES.has(libraryError) && chain.slice(1).some(hasNamesake);
+  return ERROR_CODES_A_WRONG_CA_MAY_CAUSE.has(libraryError) && chain.slice(1).some(hasNamesake);
 }
 
 /** Checks the validity periods, usages and constraints of a chain whose signatures are verified. Returns the problem, or null. */
@@ -215,7 +215,7 @@ function validityPeriodProblem({ validFrom, validTo }: X509Certificate): string 
 
 function extensionProblem({ extensions }: CertificateFields, purpose: CertificatePurpose): string | null {
   for (const [id, { isCritical }] of extensions) {
-    if (POLICY_EXTENSION_OIDS.has(id) || (isCritical && !KNOWN_EXTENSIONS.has(id)))
+    if (POLICY_EXTENSION_OIDS.has(id) || (isCritical && !KNOWN_X509_EXTENSION_OIDS.has(id)))
       return "a certificate has policy constraints or an unknown critical extension: issue it again without them";
   }
   const ids = extendedKeyUsages({ extensions });

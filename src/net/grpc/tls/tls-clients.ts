@@ -12,7 +12,7 @@ export interface ClientWithCertificate {
 const clients = new Set<ClientWithCertificate>();
 
 /** Records a client's certificate for `clientsExpiringWithin`, until the connection closes. */
-export function trackClient(connection: TcpSocket, certificate: X509Certificate): void {
+export function trackClientCertificateExpiry(connection: TcpSocket, certificate: X509Certificate): void {
   if (connection.destroyed) return;
   const address = connection.remoteAddress?.replace(/^::ffff:/, "") ?? "";
   const client = { certificate, address, expiresAtMs: Date.parse(certificate.validTo) };

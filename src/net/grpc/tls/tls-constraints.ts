@@ -42,7 +42,7 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
       if (!isIpOrWellFormedDnsName(name) || ofType.some(({ tag }) => tag !== name.tag))
         return UNSUPPORTED_CONSTRAINT_MESSAGE;
       const isExclusion = list.tag === EXCLUDED_SUBTREES_TAG;
-      if (ofType.some((base) => matchesConstraint(base, name, isExclusion)) === isExclusion)
+      if (ofType.some((base) => matchesNameConstraint(base, name, isExclusion)) === isExclusion)
         return VIOLATION_MESSAGE;
     }
   }
@@ -67,7 +67,7 @@ function isIpOrWellFormedDnsName({ tag, content }: DerElement): boolean {
  * Returns whether a name matches a name constraint. If `mayBePart` is set, a partial overlap counts too: the name
  * `*.example.com` then matches the constraint `a.example.com`.
  */
-function matchesConstraint(
+function matchesNameConstraint(
   { content: base }: DerElement,
   { tag, content: name }: DerElement,
   mayBePart: boolean,

@@ -52,7 +52,7 @@ export class TlsCredentials implements ChainPolicy {
   #pemTexts: readonly string[];
   #context: SecureContext;
   /** These three are parsed on first use, and reset to null when the files change. */
-  #trustedCas: Chain | null = null;
+  #trustedCaCertificates: Chain | null = null;
   #intermediates: Chain | null = null;
   #expiries: readonly CertificateExpiry[] | null = null;
   #nextReloadAtMs: number;
@@ -93,9 +93,9 @@ export class TlsCredentials implements ChainPolicy {
   }
 
   /** The trusted CA certificates currently in use. */
-  get trustedCas(): Chain {
-    this.#trustedCas ??= certificatesIn(this.#pemTexts[0]);
-    return this.#trustedCas;
+  get trustedCaCertificates(): Chain {
+    this.#trustedCaCertificates ??= certificatesIn(this.#pemTexts[0]);
+    return this.#trustedCaCertificates;
   }
 
   get intermediates(): Chain {
@@ -112,12 +112,16 @@ export class TlsCredentials implements ChainPolicy {
     if (performance.now() >= this.#nextReloadAtMs) this.#reload();
     if (this.#expiries !== null) return this.#expiries;
     const chain = certificatesIn(this.#pemTexts[1]);
-    const issuers = this.trustedCas.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
+    const issuers = this.trustedCaCertificates.filter((ca) =>
+      chain.some(({ issuer }) => issuer === ca.subject),
+    );
     this.#expiries = [
       { file: this.#files.cert ?? "", expiresAtMs: Math.min(...chain.map(expiryTimeMs)) },
       {
         file: this.#files.ca,
-        expiresAtMs: Math.max(...(issuers.length > 0 ? issuers : this.trustedCas).map(expiryTimeMs)),
+        expiresAtMs: Math.max(
+          ...(issuers.length > 0 ? issuers : this.trustedCaCertificates).map(expiryTimeMs),
+        ),
       },
     ].filter(({ expiresAtMs }) => Number.isFinite(expiresAtMs));
     return this.#expiries;
@@ -130,7 +134,7 @@ export class TlsCredentials implements ChainPolicy {
       if (texts.some((text, at) => text !== this.#pemTexts[at])) {
         this.#context = buildSecureContext(this.#files, texts, this.#protocolOptions);
         this.#pemTexts = texts;
-        this.#trustedCas = null;
+        this.#trustedCaCertificates = null;
         this.#intermediates = null;
         this.#expiries = null;
       }

@@ -88,7 +88,7 @@ export function parseRevocationLists(file: Buffer): readonly RevokedSerials[] {
   if (encoded.some((bytes) => bytes[0] !== SEQUENCE_TAG)) throw new Error(NOT_A_CRL_MESSAGE);
   return encoded.flatMap(parseDerElements).map((list) => {
     const [, issuer] = parseToBeSignedFields(list).filter(({ tag }) => tag === SEQUENCE_TAG);
-    return { serials: new Set(serialsOf(list)), issuer: normalizeIssuerName(issuer) };
+    return { serials: new Set(revokedSerialNumbersIn(list)), issuer: normalizeIssuerName(issuer) };
   });
 }
 
@@ -99,7 +99,7 @@ export function normalizeSerialNumber(digits: string): string {
 
 const NOT_A_CRL_MESSAGE = "it is no certificate revocation list";
 
-function serialsOf(list: DerElement): readonly string[] {
+function revokedSerialNumbersIn(list: DerElement): readonly string[] {
   const fields = parseToBeSignedFields(list);
   // The revoked entries follow the CRL's last timestamp. If no top-level field is a timestamp, the file is not a CRL;
   // it may be a certificate.

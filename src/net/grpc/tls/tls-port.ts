@@ -11,8 +11,8 @@ import {
   tlsVerificationErrorCode,
   peerCertificate,
 } from "./tls-socket.ts";
-import { TurnQueue } from "../server/turn-queue.ts";
-import { trackClient } from "./tls-clients.ts";
+import { FairScheduler } from "../server/turn-queue.ts";
+import { trackClientCertificateExpiry } from "./tls-clients.ts";
 
 export interface ServerTls {
   readonly credentials: TlsCredentials;
@@ -44,7 +44,7 @@ const MAX_CLIENT_HELLO_BYTES = 16_384;
  * Spreads TLS handshakes over turns of the event loop. Anyone can start one, and 1,000 at once would delay heartbeats
  * by 160 ms.
  */
-const handshakeQueue = new TurnQueue();
+const handshakeQueue = new FairScheduler();
 
 /** The ClientHello bytes received so far on each connection that waits in `handshakeQueue`. */
 const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
@@ -53,15 +53,15 @@ const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
  * The most bytes that are processed from a rejected client. They cover the headers of its first request, so that the
  * server can respond with the reason for the rejection.
  */
-const MAX_REJECTED_CLIENT_BYTES = 4096;
+const MAX_BYTES_FROM_REJECTED_CLIENT = 4096;
 
-const rejectedClientInputQueue = new TurnQueue();
+const rejectedClientInputQueue = new FairScheduler();
 
 /** How many bytes each rejected client has sent. */
-const byteCountByRejectedClient = new WeakMap<TcpSocket, number>();
+const bytesReceivedPerRejectedClient = new WeakMap<TcpSocket, number>();
 
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
-const bytesAwaitingSourceCheck = new WeakMap<TcpSocket, Buffer[]>();
+const dataAwaitingSourceIpCheck = new WeakMap<TcpSocket, Buffer[]>();
 
 /** Like `listenTcp`, but with TLS. Plaintext clients are refused unless `tls.allowsPlain` is set. */
 export function listenTls(
@@ -98,12 +98,12 @@ export function listenTls(
  */
 function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
-  const waiting = bytesAwaitingSourceCheck.get(connection);
+  const waiting = dataAwaitingSourceIpCheck.get(connection);
   if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
-  const before = byteCountByRejectedClient.get(connection) ?? 0;
-  if (before >= MAX_REJECTED_CLIENT_BYTES) return;
-  byteCountByRejectedClient.set(connection, before + bytes.length);
-  const start = Buffer.from(bytes.subarray(0, MAX_REJECTED_CLIENT_BYTES - before));
+  const before = bytesReceivedPerRejectedClient.get(connection) ?? 0;
+  if (before >= MAX_BYTES_FROM_REJECTED_CLIENT) return;
+  bytesReceivedPerRejectedClient.set(connection, before + bytes.length);
+  const start = Buffer.from(bytes.subarray(0, MAX_BYTES_FROM_REJECTED_CLIENT - before));
   rejectedClientInputQueue.add({
     run() {
       if (!connection.destroyed) connection.emit("data", start);
@@ -183,19 +183,19 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
 function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const { data: connection } = socket;
   if (!tls.needsClientCertificate) return void (connection.refusal = null);
-  const certificate = admittedCertificate(socket, tls);
+  const certificate = clientCertificateOrRefusalReason(socket, tls);
   if (typeof certificate === "string")
     return void (connection.refusal = `this port needs a client certificate: ${certificate}`);
   connection.certificate = certificate;
-  trackClient(connection, certificate);
+  trackClientCertificateExpiry(connection, certificate);
   // A Unix socket has no source address.
   if (tls.sourceRefusal === undefined || connection.unixSocketPath !== null)
     return void (connection.refusal = null);
   const waiting: Buffer[] = [];
-  bytesAwaitingSourceCheck.set(connection, waiting);
+  dataAwaitingSourceIpCheck.set(connection, waiting);
   connection.pause();
   const release = (verdict: string | null): void => {
-    bytesAwaitingSourceCheck.delete(connection);
+    dataAwaitingSourceIpCheck.delete(connection);
     connection.refusal = verdict;
     connection.resume();
     for (const bytes of waiting) if (!connection.destroyed) emitReceivedBytes(connection, bytes);
@@ -204,7 +204,10 @@ function verifyClient(socket: Socket<TcpSocket>, tls: ServerTls): void {
 }
 
 /** Returns the client's certificate if it passes all checks, or else the reason to refuse the client. */
-function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Certificate | string {
+function clientCertificateOrRefusalReason(
+  socket: Socket<TcpSocket>,
+  tls: ServerTls,
+): X509Certificate | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";
   const error = tlsVerificationErrorCode(socket.authorized, socket.getAuthorizationError());

@@ -4,8 +4,8 @@ import { isIP } from "node:net";
 import { isForHost } from "./tls-admission.ts";
 
 export interface NameService {
-  addressesOf(name: string): Promise<readonly string[]>;
-  namesOf(address: string): Promise<readonly string[]>;
+  lookUp(name: string): Promise<readonly string[]>;
+  reverseLookUp(address: string): Promise<readonly string[]>;
 }
 
 /**
@@ -32,8 +32,10 @@ export async function matchesSourceAddress(
     ...knownHosts.filter(covers),
   ]);
   const checks = [
-    ...Array.from(candidates, async (name) => (await service.addressesOf(name)).includes(address)),
-    service.namesOf(address).then((all) => all.some((name) => covers(name.toLowerCase().replace(/\.$/, "")))),
+    ...Array.from(candidates, async (name) => (await service.lookUp(name)).includes(address)),
+    service
+      .reverseLookUp(address)
+      .then((all) => all.some((name) => covers(name.toLowerCase().replace(/\.$/, "")))),
   ];
   // Resolve at the first match without waiting for the other DNS lookups, because looking up a nonexistent name can
   // take seconds.

@@ -11,35 +11,35 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
-import type { Addresses } from "../../../net/member-addresses.ts";
+import type { MemberAddressBook } from "../../../net/member-addresses.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
-import { memberOf } from "../../../engine/raft/configuration.ts";
+import { findMemberById } from "../../../engine/raft/configuration.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { Resolver } from "../../../net/dialing/resolver.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { Recipient } from "../../../net/wire/wire.ts";
-import type { Incidents } from "../../recording/incidents.ts";
+import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { Intent } from "../model/intent.ts";
 
 /**
  * How long to wait for a membership notice (Claim RPC) after an unknown cluster has sent a Raft message. A leader sends
  * the notice every five seconds, but releases before 0.4 never send it.
  */
-const MEMBERSHIP_NOTICE_TIMEOUT_MS = 12_000;
+const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
 
 export class IncomingClusterCalls {
   /**
    * Counts the calls that may change how this member starts: accepted Claim RPCs, and Raft messages from any cluster
    * other than the last one that sent a Claim.
    */
-  relevantCallCount = 0;
+  countOfCallsAffectingStartup = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
-  #lastRaftMessage: { readonly clusterId: string; readonly atMs: number } | null = null;
-  #membershipNotice: ClaimArgs | null = null;
+  #lastRaftMessageArrival: { readonly clusterId: string; readonly atMs: number } | null = null;
+  #pendingClaimRequest: ClaimArgs | null = null;
   /** The id of the last cluster that has sent a Claim RPC, to say that it lists this address as a member. */
-  #lastNoticeClusterId: string | null = null;
+  #clusterIdOfLastClaimRequest: string | null = null;
 
   constructor(clock: Clock, resolver: Resolver) {
     this.#clock = clock;
@@ -48,32 +48,32 @@ export class IncomingClusterCalls {
 
   /** The id of the last cluster that has sent a Raft message here; null if none has. */
   get lastRaftSenderClusterId(): string | null {
-    return this.#lastRaftMessage?.clusterId ?? null;
+    return this.#lastRaftMessageArrival?.clusterId ?? null;
   }
 
   /**
    * Returns the id of a cluster that has sent Raft messages here but no member list (Claim RPC) yet, or null. This
    * server may belong to that cluster, so it must not bootstrap a new one.
    *
-   * The messages may have been misdirected by stale DNS, so they normally count only for MEMBERSHIP_NOTICE_TIMEOUT_MS.
+   * The messages may have been misdirected by stale DNS, so they normally count only for MAX_WAIT_FOR_CLAIM_RPC_MS.
    * They count indefinitely if this server is about to restore a backup as a one-member cluster. The restored cluster
    * would keep serving even if the existing cluster called again.
    */
-  clusterBlockingBootstrap(intent: Intent): string | null {
-    const call = this.#lastRaftMessage;
-    if (call === null || call.clusterId === this.#lastNoticeClusterId) return null;
+  idOfClusterThatBlocksBootstrap(intent: Intent): string | null {
+    const call = this.#lastRaftMessageArrival;
+    if (call === null || call.clusterId === this.#clusterIdOfLastClaimRequest) return null;
     const creation = intent.kind === "manual" ? intent.creationMethod : null;
     const restoresAlone =
       creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
-    return restoresAlone || this.#clock.nowMs() < call.atMs + MEMBERSHIP_NOTICE_TIMEOUT_MS
+    return restoresAlone || this.#clock.nowMs() < call.atMs + MAX_WAIT_FOR_CLAIM_RPC_MS
       ? call.clusterId
       : null;
   }
 
   /** Returns and clears the last Claim request, in which a cluster says that it lists this address as a member. */
-  takeMembershipNotice(): ClaimArgs | null {
-    const claim = this.#membershipNotice;
-    this.#membershipNotice = null;
+  takeClaimRequest(): ClaimArgs | null {
+    const claim = this.#pendingClaimRequest;
+    this.#pendingClaimRequest = null;
     return claim;
   }
 
@@ -81,17 +81,17 @@ export class IncomingClusterCalls {
    * Records that a cluster lists this server as a member. Returns false if the request names another host, as when
    * stale DNS points to a reused IP address.
    */
-  acceptMembershipNotice(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
-    const claimed = memberOf(claim.members, claim.id);
+  acceptClaimRequest(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
+    const claimed = findMemberById(claim.members, claim.id);
     if (claimed === null || claim.members.length < 2)
       throw invalidArgumentError("a claim lists the claimed member and its sender");
-    this.#lastNoticeClusterId = claim.clusterId;
+    this.#clusterIdOfLastClaimRequest = claim.clusterId;
     const { host } = splitAddress(claimed.address);
     const isOwn =
       ownAddresses.length === 0 || ownAddresses.some((address) => splitAddress(address).host === host);
-    if (!isOwn && !this.#resolver.isAddress(host)) return false;
-    this.#membershipNotice = claim;
-    this.relevantCallCount += 1;
+    if (!isOwn && !this.#resolver.needsNoLookup(host)) return false;
+    this.#pendingClaimRequest = claim;
+    this.countOfCallsAffectingStartup += 1;
     return true;
   }
 
@@ -100,33 +100,33 @@ export class IncomingClusterCalls {
     ownAddresses: readonly string[],
   ): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
-      if (clusterId !== "" && clusterId !== this.#lastNoticeClusterId) {
-        this.#lastRaftMessage = { clusterId, atMs: this.#clock.nowMs() };
-        this.relevantCallCount += 1;
+      if (clusterId !== "" && clusterId !== this.#clusterIdOfLastClaimRequest) {
+        this.#lastRaftMessageArrival = { clusterId, atMs: this.#clock.nowMs() };
+        this.countOfCallsAffectingStartup += 1;
       }
       throw new RaftKvError("unavailable", "the server is being created");
     };
     const Claim = async (claim: ClaimArgs): Promise<Record<string, never>> => {
-      this.acceptMembershipNotice(claim, ownAddresses);
+      this.acceptClaimRequest(claim, ownAddresses);
       return {};
     };
     return { AppendEntries: called, RequestVote: called, Claim };
   }
 }
 
-interface MembershipNoticeDependencies {
-  readonly addresses: Addresses;
+interface ClaimRpcHandlerDependencies {
+  readonly addresses: MemberAddressBook;
   readonly incomingClusterCalls: IncomingClusterCalls;
   readonly log: Logger;
-  readonly incidents: Pick<Incidents, "recordAddressConflict">;
+  readonly incidents: Pick<IncidentTracker, "recordAddressConflict">;
 }
 
 /**
  * Returns a running member's handler for the Claim RPC, by which a cluster says that it lists this address as a member.
  * `sender` is the caller's address.
  */
-export function membershipNoticeHandler(
-  { addresses, incomingClusterCalls, log, incidents }: MembershipNoticeDependencies,
+export function createClaimRpcHandler(
+  { addresses, incomingClusterCalls, log, incidents }: ClaimRpcHandlerDependencies,
   identity: ServerIdentity,
   node: Pick<Node, "status">,
 ): (claim: ClaimArgs, sender: string) => Promise<void> {
@@ -140,12 +140,9 @@ export function membershipNoticeHandler(
       log.error("a duplicate of this member was running at another address, and stops", { sender });
     if (clusterId === identity.clusterId || identity.formerClusters?.includes(clusterId) === true) return;
     report(sender, `server ${id} of cluster ${clusterId}`);
-    const self = memberOf(node.status().configuration, identity.serverId);
+    const self = findMemberById(node.status().configuration, identity.serverId);
     if (
-      incomingClusterCalls.acceptMembershipNotice(
-        claim,
-        self === null ? [] : [addresses.advertisedAddress(self)],
-      )
+      incomingClusterCalls.acceptClaimRequest(claim, self === null ? [] : [addresses.advertisedAddress(self)])
     )
       incidents.recordAddressConflict(claim);
   };

@@ -28,25 +28,25 @@ export class ForcedStartMarker {
     this.path = `${stateDirectory}/${owner === "frontend" ? owner : `server_${owner}`}.forced`;
   }
 
-  get isSet(): boolean {
+  get exists(): boolean {
     return this.#fs.exists(this.path);
   }
 
   /** Resolves to why --force-new-cluster was refused at an earlier start; "" if it was not. */
-  async readRefusalReason(): Promise<string> {
-    return this.isSet ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
+  async loadSavedRefusalReason(): Promise<string> {
+    return this.exists ? Buffer.from((await this.#fs.readFile(this.path)) ?? []).toString() : "";
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if the flag was refused at an earlier start. */
   async throwIfRefusedBefore(): Promise<void> {
-    const why = await this.readRefusalReason();
+    const why = await this.loadSavedRefusalReason();
     if (why !== "")
       throw this.#refusalError(`it waits for an operator, because an earlier start found that ${why}`);
   }
 
   /** Saves the reason for refusing --force-new-cluster in the marker file, and then rejects with "failedPrecondition". */
   async saveRefusalAndThrow(why: string): Promise<never> {
-    await this.set(why);
+    await this.write(why);
     throw this.#refusalError(why);
   }
 
@@ -55,9 +55,9 @@ export class ForcedStartMarker {
     return new RaftKvError("failedPrecondition", `--force-new-cluster is refused: ${why}. ${how}`);
   }
 
-  async previousForceOutcome(): Promise<"none" | "done" | "refused"> {
-    if (!this.isSet) return "none";
-    return (await this.readRefusalReason()) === "" ? "done" : "refused";
+  async lastForceNewClusterOutcome(): Promise<"none" | "done" | "refused"> {
+    if (!this.exists) return "none";
+    return (await this.loadSavedRefusalReason()) === "" ? "done" : "refused";
   }
 
   warnFlagIgnored(log: Logger): void {
@@ -72,10 +72,10 @@ export class ForcedStartMarker {
   async ignoreFlagAtFirstStart(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();
     log.warn(`--force-new-cluster is ignored, because ${dirname(this.path)} has no data`);
-    await this.set();
+    await this.write();
   }
 
-  async set(refusal: string = ""): Promise<void> {
+  async write(refusal: string = ""): Promise<void> {
     await makeDirectoryDurably(this.#fs, dirname(this.path));
     await this.#fs.writeFile(this.path, Buffer.from(refusal));
     await this.#fs.syncFile(this.path);

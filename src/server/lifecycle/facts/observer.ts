@@ -2,13 +2,13 @@
 import { assert } from "../../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import type { Clock } from "../../../base/clock.ts";
-import { memberOf } from "../../../engine/raft/configuration.ts";
-import type { MemberOptions } from "../../options.ts";
+import { findMemberById } from "../../../engine/raft/configuration.ts";
+import type { ServerOptionsWithoutId } from "../../options.ts";
 import { groupPeersByCluster } from "../model/clusters.ts";
-import { addressesToSurvey, rememberSurvey, rememberMembershipNotice } from "../model/contacts.ts";
+import { addressesToSurvey, factsAfterSurvey, factsAfterClaimRpc } from "../model/contacts.ts";
 import { decide } from "../model/decide.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type LocalState,
   EMPTY_SURVEY,
   NO_REMEMBERED_FACTS,
@@ -22,14 +22,14 @@ import {
   ownReplicaState,
 } from "../model/facts.ts";
 import { parseRecoveryOrder } from "../model/order.ts";
-import { isActiveMembership, ownPeerState } from "../model/own-peer-state.ts";
+import { isActiveMembership, stateToReportToPeers } from "../model/own-peer-state.ts";
 import {
   type Platform,
   type PlatformState,
   type PlatformReadOptions,
   peersInOrdinalRange,
 } from "../model/platform.ts";
-import type { Step } from "../model/step.ts";
+import type { StartupStep } from "../model/step.ts";
 import { confirmLeader } from "../steps/joining.ts";
 import type { IncomingClusterCalls } from "./callers.ts";
 import { type SurveyQuery, type SurveyDependencies, surveyPeers } from "./survey.ts";
@@ -37,27 +37,34 @@ import { type SurveyQuery, type SurveyDependencies, surveyPeers } from "./survey
 const SURVEY_TIMEOUT_MS = 2000;
 /** The timeout for reading the platform (Kubernetes). A member with files must be able to start and stop without it. */
 const PLATFORM_TIMEOUT_MS = 3000;
-const UNCACHED_READ: PlatformReadOptions = { maxAgeMs: 0 };
+const UNCACHED_READ: PlatformReadOptions = { maxCacheAgeMs: 0 };
 
 export interface Decision {
-  readonly step: Step;
-  readonly facts: Facts;
+  readonly step: StartupStep;
+  readonly facts: StartupFacts;
 }
 
-type DesiredMembersLookup = Pick<PeerSurvey, "platformState" | "desiredMembers" | "memberLookupFailure">;
+type DesiredMembersLookupResult = Pick<
+  PeerSurvey,
+  "platformState" | "desiredMembers" | "memberLookupFailure"
+>;
 
-export class FactCollector {
-  readonly #options: MemberOptions;
-  readonly #surveyDependencies: () => SurveyDependencies;
+export class StartupFactCollector {
+  readonly #options: ServerOptionsWithoutId;
+  readonly #getSurveyDependencies: () => SurveyDependencies;
   readonly #incomingCalls: IncomingClusterCalls;
   readonly #clock: Clock;
   #rememberedFacts: RememberedFacts = NO_REMEMBERED_FACTS;
   #startupWaitBeganAtMs: number | null = null;
   #leaderSeenAtMs: number;
 
-  constructor(options: MemberOptions, surveyor: () => SurveyDependencies, callers: IncomingClusterCalls) {
+  constructor(
+    options: ServerOptionsWithoutId,
+    surveyor: () => SurveyDependencies,
+    callers: IncomingClusterCalls,
+  ) {
     this.#options = options;
-    this.#surveyDependencies = surveyor;
+    this.#getSurveyDependencies = surveyor;
     this.#incomingCalls = callers;
     this.#clock = options.system.clock;
     this.#leaderSeenAtMs = this.#clock.nowMs();
@@ -80,7 +87,7 @@ export class FactCollector {
     assert(local.kind !== "etcd", "a conversion needs no survey");
     // Platform reads normally back off after a failure. Skip that backoff just before serving, because a sole voter
     // waits only briefly to learn which cluster id the platform has recorded.
-    const isAboutToServe = local.kind === "files" && local.phase === "opened";
+    const isAboutToServe = local.kind === "files" && local.startupPhase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideFromSurvey(local, await this.survey(local, wanted));
   }
@@ -89,25 +96,25 @@ export class FactCollector {
     const { intent } = this.#options;
     const nowMs = this.#clock.nowMs();
     if (survey !== null && intent.kind === "automatic")
-      this.#rememberedFacts = rememberSurvey(this.#rememberedFacts, survey);
+      this.#rememberedFacts = factsAfterSurvey(this.#rememberedFacts, survey);
     if (this.#seesLeader(local, survey)) this.#leaderSeenAtMs = nowMs;
-    const facts: Facts = {
+    const facts: StartupFacts = {
       intent,
       local,
       survey,
-      rememberedFacts: this.#mergeIncomingCalls(),
+      rememberedFacts: this.#updateFactsFromIncomingCalls(),
       startupWaitedMs: nowMs - (this.#startupWaitBeganAtMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // A serving member forgets a Claim RPC after one decision. If the other cluster still lists this address as its
     // member, it will send the RPC again.
-    if (local.kind === "files" && local.phase === "serving")
+    if (local.kind === "files" && local.startupPhase === "serving")
       this.#rememberedFacts = { ...this.#rememberedFacts, ownAddressInOtherCluster: null };
     return { step: decide(facts), facts };
   }
 
   /** Resolves to the desired members: from the platform, or else from the list of initial members. */
-  async readDesiredMembers(poll?: PlatformReadOptions): Promise<DesiredMembersLookup> {
+  async readDesiredMembers(poll?: PlatformReadOptions): Promise<DesiredMembersLookupResult> {
     const { intent } = this.#options;
     if (intent.kind === "manual") return EMPTY_SURVEY;
     try {
@@ -117,10 +124,10 @@ export class FactCollector {
           desiredMembers: await intent.peers.initialMembers(),
           memberLookupFailure: "",
         };
-      const view = await readPlatformWithTimeout(intent.platform, this.#clock, poll);
+      const view = await readPlatformStateWithTimeout(intent.platform, this.#clock, poll);
       return {
         platformState: view,
-        desiredMembers: peersInOrdinalRange(intent.peers, 0, view.wantedSize),
+        desiredMembers: peersInOrdinalRange(intent.peers, 0, view.desiredMemberCount),
         memberLookupFailure: "",
       };
     } catch (error) {
@@ -135,11 +142,11 @@ export class FactCollector {
   /** Surveys the peers. The default query suits a member that is not serving yet. `changes` overrides fields of that query. */
   async survey(
     local: NoFiles | OwnFiles,
-    wanted: DesiredMembersLookup,
+    wanted: DesiredMembersLookupResult,
     changes: Partial<SurveyQuery> = {},
   ): Promise<PeerSurvey> {
     const { intent } = this.#options;
-    const answers = await surveyPeers(this.#surveyDependencies(), {
+    const answers = await surveyPeers(this.#getSurveyDependencies(), {
       ...this.#buildSurveyQuery(local, wanted),
       ...changes,
     });
@@ -157,14 +164,14 @@ export class FactCollector {
     };
   }
 
-  #buildSurveyQuery(local: NoFiles | OwnFiles, wanted: DesiredMembersLookup): SurveyQuery {
+  #buildSurveyQuery(local: NoFiles | OwnFiles, wanted: DesiredMembersLookupResult): SurveyQuery {
     const { intent, contactAddresses } = this.#options;
-    const rememberedFacts = this.#mergeIncomingCalls();
+    const rememberedFacts = this.#updateFactsFromIncomingCalls();
     const own = local.kind === "files" && isActiveMembership(local) ? local : null;
     const query = { ownId: own?.id ?? null, timeoutMs: SURVEY_TIMEOUT_MS };
     if (intent.kind === "manual") {
       const all = [
-        ...(intent.rejoinsIfListed ? intent.ownAddresses : []),
+        ...(intent.rejoinsIfListedByCluster ? intent.ownAddresses : []),
         ...contactAddresses,
         ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
       ];
@@ -178,11 +185,11 @@ export class FactCollector {
         detailLevel: "status",
       };
     }
-    const peerState = ownPeerState(intent, local, wanted.platformState);
+    const peerState = stateToReportToPeers(intent, local, wanted.platformState);
     const former = local.kind === "files" && local.replaces ? { clusterId: local.replaces } : null;
     const meant =
       own ??
-      wanted.platformState?.record ??
+      wanted.platformState?.clusterRecord ??
       former ??
       rememberedFacts.lastSeenCluster ??
       parseRecoveryOrder(intent.recoveryOrderText);
@@ -203,38 +210,45 @@ export class FactCollector {
   async #isOwnRemovalConfirmed(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
     const cluster = groupPeersByCluster(peers).find(({ clusterId }) => clusterId === local.clusterId);
     const leader = cluster?.members.find(({ address }) => address === cluster.leaderAddress);
-    if (!cluster || !leader || !isActiveMembership(local) || memberOf(cluster.members, local.id) !== null)
+    if (
+      !cluster ||
+      !leader ||
+      !isActiveMembership(local) ||
+      findMemberById(cluster.members, local.id) !== null
+    )
       return false;
     const confirmed = await confirmLeader(
-      this.#surveyDependencies().authenticator,
+      this.#getSurveyDependencies().authenticator,
       local.clusterId,
       leader.id,
       leader.address,
     );
-    return typeof confirmed !== "string" && memberOf(confirmed.status.members, local.id) === null;
+    return typeof confirmed !== "string" && findMemberById(confirmed.status.members, local.id) === null;
   }
 
   #seesLeader(local: LocalState, survey: PeerSurvey | null): boolean {
     const own = local.kind === "files" && isActiveMembership(local) ? local : null;
-    if (own?.phase === "serving") return ownReplicaState(own)?.leaderId !== null;
-    const meant = survey?.platformState?.record ?? own;
+    if (own?.startupPhase === "serving") return ownReplicaState(own)?.leaderId !== null;
+    const meant = survey?.platformState?.clusterRecord ?? own;
     return peersWithData(survey?.peers ?? []).some(
       (peer) => isLeading(peer) && peer.clusterId === (meant ?? peer).clusterId,
     );
   }
 
-  #mergeIncomingCalls(): RememberedFacts {
-    const claim = this.#incomingCalls.takeMembershipNotice();
-    if (claim !== null) this.#rememberedFacts = rememberMembershipNotice(this.#rememberedFacts, claim);
+  #updateFactsFromIncomingCalls(): RememberedFacts {
+    const claim = this.#incomingCalls.takeClaimRequest();
+    if (claim !== null) this.#rememberedFacts = factsAfterClaimRpc(this.#rememberedFacts, claim);
     return {
       ...this.#rememberedFacts,
-      raftSenderClusterId: this.#incomingCalls.clusterBlockingBootstrap(this.#options.intent),
+      idOfClusterThatBlocksBootstrap: this.#incomingCalls.idOfClusterThatBlocksBootstrap(
+        this.#options.intent,
+      ),
     };
   }
 }
 
 /** Reads the platform's state. Rejects with RaftKvError "unavailable" on a failure or timeout. */
-export function readPlatformWithTimeout(
+export function readPlatformStateWithTimeout(
   platform: Platform,
   clock: Clock,
   poll?: PlatformReadOptions,

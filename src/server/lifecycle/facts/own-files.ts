@@ -1,7 +1,7 @@
 /**
  * Stores the membership status of a member with --auto-join, and sets aside the files that it no longer uses.
  *
- *   raftkv-standing.json          a `MembershipRecord`. It counts only for the files that it names
+ *   raftkv-standing.json          a `OwnMembershipRecord`. It counts only for the files that it names
  *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here
  *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
  *
@@ -21,13 +21,13 @@ import {
   listSetAsideDirectories,
 } from "../../../engine/storage/rebuild/set-aside.ts";
 import {
-  listServers,
+  listServerIdsOnDisk,
   DIVERGED_MARKER_FILE,
   serverPaths,
   type ServerPaths,
 } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { KnownCluster, MembershipRecord } from "../model/facts.ts";
+import type { KnownCluster, OwnMembershipRecord } from "../model/facts.ts";
 
 const MEMBERSHIP_STATUS_FILE = "raftkv-standing.json";
 const MEMBER_FILE_PATTERN = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
@@ -43,14 +43,14 @@ export async function readMembershipRecord(
   { fs, stateDirectory }: StateLocation,
   clusterId: string,
   id: MemberId,
-): Promise<MembershipRecord> {
+): Promise<OwnMembershipRecord> {
   const mark = parseMembershipRecord(await fs.readFile(`${stateDirectory}/${MEMBERSHIP_STATUS_FILE}`));
   return mark?.clusterId === clusterId && mark.id === id ? mark : { clusterId, id, standing: "member" };
 }
 
-function parseMembershipRecord(bytes: Uint8Array | null): MembershipRecord | null {
+function parseMembershipRecord(bytes: Uint8Array | null): OwnMembershipRecord | null {
   try {
-    return JSON.parse(Buffer.from(bytes ?? []).toString()) as MembershipRecord | null;
+    return JSON.parse(Buffer.from(bytes ?? []).toString()) as OwnMembershipRecord | null;
   } catch {
     return null;
   }
@@ -59,7 +59,7 @@ function parseMembershipRecord(bytes: Uint8Array | null): MembershipRecord | nul
 /** Stores the membership status durably. For a new member, call this before its other files are created. */
 export async function writeMembershipRecord(
   { fs, stateDirectory }: StateLocation,
-  mark: MembershipRecord,
+  mark: OwnMembershipRecord,
 ): Promise<void> {
   const path = `${stateDirectory}/${MEMBERSHIP_STATUS_FILE}`;
   await makeDirectoryDurably(fs, stateDirectory);
@@ -74,14 +74,14 @@ export async function writeMembershipRecord(
  */
 export async function setMemberFilesAside(
   location: StateLocation,
-  own: MembershipRecord | null,
+  own: OwnMembershipRecord | null,
 ): Promise<string> {
   const { fs, stateDirectory } = location;
   const isCovered =
     own?.standing === "removed" &&
     !fs.exists(`${serverPaths(stateDirectory, own.id).directory}/${DIVERGED_MARKER_FILE}`);
   const prefix = setAsideDirectoryPrefix(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
-  const number = 1 + ((await setAsideDirectoryNumbers(location, prefix)).at(-1) ?? 0);
+  const number = 1 + ((await numbersOfSetAsideDirectories(location, prefix)).at(-1) ?? 0);
   const target = `${stateDirectory}/${prefix}${number}`;
   await moveMemberFiles(location, target);
   return target;
@@ -119,7 +119,7 @@ export async function finishSettingAside(location: StateLocation): Promise<void>
 
 async function moveMemberFiles({ fs, stateDirectory }: StateLocation, target: string): Promise<void> {
   await using locks = new AsyncDisposableStack();
-  for (const id of await listServers(fs, stateDirectory)) {
+  for (const id of await listServerIdsOnDisk(fs, stateDirectory)) {
     const files = serverPaths(stateDirectory, id);
     if (fs.exists(files.lockFile)) locks.adopt(await takeLock(fs, files, id), (lock) => lock.release());
   }
@@ -143,9 +143,11 @@ export async function listRemovedMemberFiles(
 ): Promise<readonly ServerPaths[]> {
   const prefix = setAsideDirectoryPrefix("removed", clusterId);
   const found: ServerPaths[] = [];
-  for (const number of await setAsideDirectoryNumbers(location, prefix)) {
+  for (const number of await numbersOfSetAsideDirectories(location, prefix)) {
     const directory = `${location.stateDirectory}/${prefix}${number}`;
-    found.push(...(await listServers(location.fs, directory)).map((id) => serverPaths(directory, id)));
+    found.push(
+      ...(await listServerIdsOnDisk(location.fs, directory)).map((id) => serverPaths(directory, id)),
+    );
   }
   return found;
 }
@@ -163,7 +165,7 @@ function setAsideDirectoryPrefix(kind: "removed" | "replaced", clusterId: string
   return `raftkv-${kind}-${encodeURIComponent(clusterId)}-`;
 }
 
-async function setAsideDirectoryNumbers(
+async function numbersOfSetAsideDirectories(
   { fs, stateDirectory }: StateLocation,
   prefix: string,
 ): Promise<readonly number[]> {

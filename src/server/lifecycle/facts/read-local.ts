@@ -19,16 +19,19 @@ import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state
 import {
   hasDamagedStateFile,
   isMarkedDamaged,
-  isMarkedRetired,
+  isMarkedAsEarlierIncarnation,
 } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
-import { rankCriteriaFromFiles, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
 import {
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  survivorRankCriteriaOf,
+  readStoppedServer,
+} from "../../../engine/storage/recovery/stopped-server.ts";
+import {
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   type ServerPaths,
-  listServers,
+  listServerIdsOnDisk,
   serverPaths,
 } from "../../../engine/storage/server-files.ts";
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
@@ -40,7 +43,7 @@ import { ForcedStartMarker } from "./force-mark.ts";
 import { type StateLocation, findSetAsideCluster, readMembershipRecord } from "./own-files.ts";
 import { replicaStateFromStatus } from "./survey.ts";
 
-export const REFUSED_ORDER_FILE = "raftkv-refused-order";
+export const REFUSED_RECOVERY_ORDER_FILE = "raftkv-refused-order";
 
 /**
  * Describes the data directory. Reads only small files, unless the state file is damaged. Rejects with RaftKvError if
@@ -50,7 +53,7 @@ export async function readLocalState(location: StateLocation, intent: Intent): P
   const { fs, stateDirectory } = location;
   const isAutomatic = intent.kind === "automatic";
   const refusedOrder = isAutomatic
-    ? await readTextOrEmpty(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`)
+    ? await readTextOrEmpty(fs, `${stateDirectory}/${REFUSED_RECOVERY_ORDER_FILE}`)
     : "";
   const id = (isAutomatic ? null : intent.id) ?? (await findServerIdInDirectory(fs, stateDirectory));
   const files = id === null ? null : serverPaths(stateDirectory, id);
@@ -59,7 +62,7 @@ export async function readLocalState(location: StateLocation, intent: Intent): P
     return {
       kind: "empty",
       refusedOrder,
-      previousCluster: isAutomatic ? await findSetAsideCluster(location) : null,
+      clusterOfSetAsideFiles: isAutomatic ? await findSetAsideCluster(location) : null,
     };
   const identity = isStateDamaged ? await recoverIdentity(fs, files, intent) : await readIdentity(fs, files);
   const { clusterId, members, formerClusters = [], yieldsToClaims = false } = identity;
@@ -72,12 +75,16 @@ export async function readLocalState(location: StateLocation, intent: Intent): P
     kind: "files",
     refusedOrder,
     condition: detectFilesCondition(fs, files, intent, isStateDamaged),
-    previousForceOutcome: await new ForcedStartMarker(fs, stateDirectory, serverId).previousForceOutcome(),
+    lastForceNewClusterOutcome: await new ForcedStartMarker(
+      fs,
+      stateDirectory,
+      serverId,
+    ).lastForceNewClusterOutcome(),
     savedMemberAddresses: [...members.map(({ address }) => address), ...hinted],
     formerClusters,
     yieldsToClaims,
     logSummary: "unread",
-    phase: "closed",
+    startupPhase: "closed",
   };
 }
 
@@ -88,9 +95,9 @@ function detectFilesCondition(
   isStateDamaged: boolean,
 ): FilesCondition {
   if (fs.exists(`${files.directory}/${DIVERGED_MARKER_FILE}`)) return "forked";
-  if (prefersExistingCluster(intent) && fs.exists(`${files.directory}/${LISTED_BY_OTHER_CLUSTER_FILE}`))
+  if (prefersExistingCluster(intent) && fs.exists(`${files.directory}/${ADDRESS_CONFLICT_MARKER_FILE}`))
     return "claimed";
-  if (isMarkedRetired(fs, files)) return "retired";
+  if (isMarkedAsEarlierIncarnation(fs, files)) return "retired";
   return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
 }
 
@@ -120,14 +127,14 @@ export async function readTextOrEmpty(fs: FileSystem, path: string): Promise<str
  */
 export async function readLogSummary(
   { fs, stateDirectory }: StateLocation,
-  { id, condition, phase }: OwnFiles,
+  { id, condition, startupPhase }: OwnFiles,
 ): Promise<ReplicaState | "unreadable"> {
   const stopped = await readStoppedServer(fs, stateDirectory, id, true).catch(raftKvErrorOrRethrow);
   if (stopped instanceof RaftKvError) {
     if (stopped.code === "corruption" || condition === "beyondRepair") return "unreadable";
     throw stopped;
   }
-  const { identity, hardState, lastPosition, configurations, segments } = stopped;
+  const { identity, hardState, lastPosition, configurationsNewestFirst, segments } = stopped;
   await closeSegments(segments);
   const replica = replicaStateFromStatus({
     id,
@@ -137,18 +144,22 @@ export async function readLogSummary(
     lastLogIndex: lastPosition.index,
     lastLogTerm: lastPosition.term,
     abstains: hardState.abstainsUntil !== null,
-    members: configurations[0] ?? [],
+    members: configurationsNewestFirst[0] ?? [],
     // The index of the configuration entry is not known here, so use its upper bound, the last log index. That is
     // accurate enough until the files are open.
     configurationIndex: lastPosition.index,
   });
-  const rank = rankCriteriaFromFiles(stopped);
-  return { ...replica, ...rank, mayVote: rank.mayVote && condition === "intact" && phase !== "repairing" };
+  const rank = survivorRankCriteriaOf(stopped);
+  return {
+    ...replica,
+    ...rank,
+    mayVote: rank.mayVote && condition === "intact" && startupPhase !== "repairing",
+  };
 }
 
 /** Returns the id of the server whose files are in the directory; null if there are none. */
 export async function findServerIdInDirectory(fs: FileSystem, directory: string): Promise<MemberId | null> {
-  const [id, ...otherIds] = await listServers(fs, directory);
+  const [id, ...otherIds] = await listServerIdsOnDisk(fs, directory);
   if (
     id !== undefined &&
     otherIds.length === 0 &&

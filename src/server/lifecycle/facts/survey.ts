@@ -1,43 +1,48 @@
 /** Surveys the peers: asks the known addresses for their state, and then the members that the answers list. Changes nothing. */
 import type { ServerStatus } from "../../../../proto/raft.ts";
-import { remoteFileSource } from "../../../api/peer/member-files.ts";
-import { checkPeer } from "../../../api/peer/peer-check.ts";
+import { remoteFileChunkReader } from "../../../api/peer/member-files.ts";
+import { askIfAcceptedAsPeerWithAuth } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../../base/errors.ts";
-import type { Addresses } from "../../../net/member-addresses.ts";
+import type { MemberAddressBook } from "../../../net/member-addresses.ts";
 import { startupWaitReason } from "../../../leader-proxy/server-clients.ts";
-import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
+import { type Configuration, findMemberById } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import {
-  VIRTUAL_LOG_END_FILE,
-  type FileSource,
-  STATE_FILE_ALIAS,
-  readLatestState,
+  LAST_LOG_POSITION_PSEUDO_FILE,
+  type FileChunkReader,
+  STATE_FILE_NAME_IN_REQUESTS,
+  readNewestStateFile,
 } from "../../../engine/storage/rebuild/file-source.ts";
 import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
 import { rankCriteriaFromStatus } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import type { ServerState } from "../../../engine/storage/state-file.ts";
+import type { StateFileContent } from "../../../engine/storage/state-file.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { askStatus } from "../../../net/probe.ts";
-import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
+import {
+  type ReplicaState,
+  type PeerState,
+  type SurveyedPeer,
+  replicaStateFromLogEnd,
+} from "../model/facts.ts";
 
 /**
  * A call that fails within this time counts as refused rather than timed out, because the connect timeout of one second
  * cannot have expired yet.
  */
-const COUNTS_AS_REFUSED_WITHIN_MS = 900;
+const MAX_CONNECTION_REFUSAL_DELAY_MS = 900;
 
 /**
  * The names of two virtual files that peers read through the ReadFile RPC: the `ReplicaState` of a waiting member, and
- * the `ForceAnnouncement` of a member that is forcing a new cluster.
+ * the `ForcedStartAnnouncement` of a member that is forcing a new cluster.
  */
 export const REPLICA_STATE_FILE = "waiting-holder";
-export const FORCE_ANNOUNCEMENT_FILE = "force-intent";
+export const FORCED_START_ANNOUNCEMENT_FILE = "force-intent";
 
-export interface ForceAnnouncement {
+export interface ForcedStartAnnouncement {
   readonly id: MemberId;
   readonly last: LogPosition;
   state: NonNullable<ReplicaState["forceState"]>;
@@ -45,7 +50,7 @@ export interface ForceAnnouncement {
 
 export interface SurveyDependencies {
   readonly authenticator: Authenticator;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
 }
 
 export interface SurveyQuery {
@@ -81,7 +86,7 @@ export type SurveyAnswer = SurveyedPeer & {
    * The peer's state file, read only if `detailLevel` is "votes". For a peer that is starting from copied files,
    * `copyEnd` is the last position in the copied log.
    */
-  readonly saved?: { readonly state: ServerState; readonly copyEnd: LogPosition | null };
+  readonly saved?: { readonly state: StateFileContent; readonly copyEnd: LogPosition | null };
 };
 
 /** Resolves to one answer for each address, in the order of the addresses. */
@@ -128,11 +133,16 @@ async function surveyPeer(
   address: string,
   known: readonly string[],
 ): Promise<SurveyAnswer> {
-  using remote = remoteFileSource(authenticator.privilegedDialer, address, query.clusterId, query.timeoutMs);
+  using remote = remoteFileChunkReader(
+    authenticator.privilegedDialer,
+    address,
+    query.clusterId,
+    query.timeoutMs,
+  );
   // Read the state file, which says whether the peer may vote, before the status, which gives the end of its log. In
   // the opposite order, the peer could catch up between the two reads, and would then appear as a voting member with
   // its old, incomplete log.
-  const state = query.detailLevel === "votes" ? await readLatestState(remote.source) : null;
+  const state = query.detailLevel === "votes" ? await readNewestStateFile(remote.source) : null;
   if (query.detailLevel === "votes" && state === null) return { kind: "silent", address, status: null };
   const reply = await statusOrFailure(authenticator.dialer, query, address);
   const status = typeof reply === "string" ? null : reply;
@@ -149,7 +159,9 @@ async function surveyPeer(
   const answer: SurveyAnswer = { ...(isUnrelated ? { kind: "stranger" } : found), address, status };
   if (state === null) return answer;
   const copyEnd =
-    status === null ? await readPeerJsonFile<LogPosition>(remote.source, VIRTUAL_LOG_END_FILE) : null;
+    status === null
+      ? await readPeerJsonFile<LogPosition>(remote.source, LAST_LOG_POSITION_PSEUDO_FILE)
+      : null;
   return { ...answer, saved: { state, copyEnd } };
 }
 
@@ -166,14 +178,14 @@ async function statusOrFailure(
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
     if (startupWaitReason(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < COUNTS_AS_REFUSED_WITHIN_MS) return "refused";
+    if (clock.nowMs() - askedMs < MAX_CONNECTION_REFUSAL_DELAY_MS) return "refused";
     if (detailLevel !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
 }
 
 async function peerStateFromStatus(
   authenticator: Authenticator,
-  files: FileSource,
+  files: FileChunkReader,
   { clusterId, ownId, detailLevel }: SurveyQuery,
   address: string,
   status: ServerStatus,
@@ -184,7 +196,7 @@ async function peerStateFromStatus(
   }
   const replica = replicaStateFromStatus(status);
   if (status.clusterId !== clusterId || ownId === null) {
-    const peer = await checkPeer(authenticator, address).catch(nullIfRaftKvError);
+    const peer = await askIfAcceptedAsPeerWithAuth(authenticator, address).catch(nullIfRaftKvError);
     return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
   if (replica.last.term !== undefined || detailLevel !== "patiently") return replica;
@@ -199,7 +211,7 @@ async function peerStateFromStatus(
  * still waiting to start answers ReadFile, but no status request.
  */
 async function peerStateFromFiles(
-  files: FileSource,
+  files: FileChunkReader,
   { clusterId, detailLevel }: SurveyQuery,
   failure: StatusRequestFailure,
 ): Promise<PeerState> {
@@ -211,19 +223,19 @@ async function peerStateFromFiles(
   if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
   const [replica, notice, stateFile] = await Promise.all([
     readPeerJsonFile<ReplicaState>(files, REPLICA_STATE_FILE),
-    readPeerJsonFile<ForceAnnouncement>(files, FORCE_ANNOUNCEMENT_FILE),
-    files(STATE_FILE_ALIAS, 0).catch(raftKvErrorOrRethrow),
+    readPeerJsonFile<ForcedStartAnnouncement>(files, FORCED_START_ANNOUNCEMENT_FILE),
+    files(STATE_FILE_NAME_IN_REQUESTS, 0).catch(raftKvErrorOrRethrow),
   ]);
   if (replica !== null) return replica;
   if (notice !== null)
-    return { ...minimalReplicaState(clusterId, notice.last), id: notice.id, forceState: notice.state };
+    return { ...replicaStateFromLogEnd(clusterId, notice.last), id: notice.id, forceState: notice.state };
   if (stateFile instanceof RaftKvError && stateFile.code !== "permissionDenied") return unknown;
   const last = await readLogEnd(files).catch(nullIfRaftKvError);
-  return last === null ? { kind: "starting", hasFiles: true } : minimalReplicaState(clusterId, last);
+  return last === null ? { kind: "starting", hasFiles: true } : replicaStateFromLogEnd(clusterId, last);
 }
 
 /** Reads the file `name` from a peer, and parses its first record as JSON. Resolves to null if the file cannot be read. */
-export async function readPeerJsonFile<T>(files: FileSource, name: string): Promise<T | null> {
+export async function readPeerJsonFile<T>(files: FileChunkReader, name: string): Promise<T | null> {
   return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfRaftKvError)) ?? "null") as T | null;
 }
 
@@ -240,7 +252,7 @@ export function replicaStateFromStatus(status: ReportedStatus): ReplicaState {
   const { id, clusterId, term, members, configurationIndex, abstains, unstarted = [] } = status;
   const ranked = rankCriteriaFromStatus(status);
   return {
-    ...minimalReplicaState(clusterId, ranked.last),
+    ...replicaStateFromLogEnd(clusterId, ranked.last),
     ...ranked,
     id,
     leaderId: status.role === "leader" ? id : (status.leaderId ?? null),
@@ -251,6 +263,6 @@ export function replicaStateFromStatus(status: ReportedStatus): ReplicaState {
     refusedOrder: status.vitals?.refusedOrder ?? "",
     commitIndex: status.commitIndex,
     archives: status.archives,
-    isBlank: abstains && (status.lastLogIndex === 0 || memberOf(members, id) === null),
+    isBlank: abstains && (status.lastLogIndex === 0 || findMemberById(members, id) === null),
   };
 }

@@ -20,7 +20,7 @@
  */
 import { ADVISED_REVISION_BUMP, MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import { PRE_BOOTSTRAP_WAIT_MS, waitStepBeforeBootstrap, serveUnlessSplitBrain } from "./clusters.ts";
+import { PRE_BOOTSTRAP_WAIT_MS, stepToDelayBootstrap, decideToServeUnlessSplitBrain } from "./clusters.ts";
 import {
   type ReplicaState,
   type NoFiles,
@@ -31,19 +31,19 @@ import {
   ownReplicaState,
 } from "./facts.ts";
 import {
-  type ForceRecoveryOrder,
-  isOrderInvalidated,
+  type OrderToForceNewCluster,
+  isRecoveryOrderInvalidated,
   formatRecoveryOrder,
   parseRecoveryOrder,
 } from "./order.ts";
 import { isFromOtherInstallation, isActiveMembership, needsManualRecovery } from "./own-peer-state.ts";
-import { type DecisionContext, INVALIDATED_ORDER_REASON } from "./decision-context.ts";
-import { type SurveyedMember, type WaitReason, type Step, waitStep } from "./step.ts";
+import { type DecisionContext, INVALIDATED_RECOVERY_ORDER_REASON } from "./decision-context.ts";
+import { type SurveyedMember, type WaitReason, type StartupStep, waitStep } from "./step.ts";
 import {
-  LEADERLESS_THRESHOLD_MS,
+  CONSIDERED_LEADERLESS_AFTER_MS,
   buildRecoveryAdvice,
   hasOrCanElectLeader,
-  hasElectedLeaderSinceOrder,
+  hasNewLeaderSinceRecoveryOrder,
   reasonToRefuseRecovery,
 } from "./verdict.ts";
 
@@ -58,42 +58,42 @@ const RECOVERY_PEER_WAIT_MS = 10_000;
  */
 const SOLE_VOTER_PLATFORM_WAIT_MS = 20_000;
 
-export function decideAutomatic(context: DecisionContext): Step {
+export function decideForAutoJoin(context: DecisionContext): StartupStep {
   const { local } = context;
   if (local.kind === "empty") return decideWithoutFiles(context, local);
   const standing = reasonToAbandonFiles(context, local);
   if (standing !== null && standing !== local.standing) return { kind: "giveUp", standing };
-  if (local.standing === "pending") return decideWithPendingCluster(context, local);
+  if (local.standing === "pending") return decideForUnrecordedNewCluster(context, local);
   if (local.standing !== "replaced" && hasFilesOfOtherCluster(context, local))
     return waitStep("otherCluster");
-  if (isActiveMembership(local)) return decideWithFilesInUse(context, local);
+  if (isActiveMembership(local)) return decideAsActiveMember(context, local);
   const next = stepToEnterCluster(context);
   // Without a platform, a removal is always the operator's decision, so the member must not join again by itself.
   if (local.standing === "removed" && context.intent.platform === null && next?.kind !== "rejoin")
     return waitStep("removed");
-  if (next === null) return decideWithoutLeader(context);
+  if (next === null) return decideWhenNoLeaderToJoin(context);
   return next.kind === "wait" ? next : { kind: "putAway" };
 }
 
-function decideWithoutFiles(context: DecisionContext, local: NoFiles): Step {
-  const { intent, survey, clusters, order, recoveryOrderText, self } = context;
-  if (clusters.length > 0 || survey.platformState?.record)
-    return stepToEnterCluster(context) ?? decideWithoutLeader(context);
+function decideWithoutFiles(context: DecisionContext, local: NoFiles): StartupStep {
+  const { intent, survey, clusters, recoveryOrder, recoveryOrderText, self } = context;
+  if (clusters.length > 0 || survey.platformState?.clusterRecord)
+    return stepToEnterCluster(context) ?? decideWhenNoLeaderToJoin(context);
   const hasEvidence =
-    local.previousCluster !== null ||
+    local.clusterOfSetAsideFiles !== null ||
     context.rememberedFacts.lastSeenCluster !== null ||
     recoveryOrderText !== "";
   if (intent.platform === null) {
     const mayHaveFiles = (member: SurveyedMember): boolean =>
       member.kind === "stopped" || (member.kind === "starting" && !isDesiredMember(context, member));
     return hasEvidence || context.members.some(mayHaveFiles)
-      ? decideWithoutLeader(context)
+      ? decideWhenNoLeaderToJoin(context)
       : bootstrapStep(context);
   }
   const obstacle = reasonToDelayBootstrap(context);
   if (obstacle !== null) return waitStep(obstacle);
   if (self.ordinal !== 0) return waitStep("noCluster");
-  if (order?.kind === "restore") return { kind: "found", order };
+  if (recoveryOrder?.kind === "restore") return { kind: "found", order: recoveryOrder };
   if (!hasEvidence || parseRecoveryOrder(recoveryOrderText)?.kind === "empty")
     return { kind: "found", order: null };
   return waitStep("earlierCluster", buildRecoveryAdvice(context));
@@ -106,32 +106,32 @@ function reasonToDelayBootstrap(context: DecisionContext): WaitReason | null {
   return members.every((member) => member === self || member.kind === "empty") ? null : "notAllEmpty";
 }
 
-function bootstrapStep(context: DecisionContext): Step {
-  const { intent, survey, order } = context;
+function bootstrapStep(context: DecisionContext): StartupStep {
+  const { intent, survey, recoveryOrder } = context;
   const members = survey.desiredMembers.map(({ address }, id) => ({ id, address, voter: true }));
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
-  const bump = intent.origin.revisionBump || (order?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
+  const bump = intent.origin.revisionBump || (recoveryOrder?.kind === "restore" ? ADVISED_REVISION_BUMP : 0);
   const origin = { ...intent.origin, revisionBump: bump };
   return (
-    waitStepBeforeBootstrap(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
+    stepToDelayBootstrap(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
       kind: "bootstrap",
       id,
       members,
       origin,
-      flagsThatMustMatch: "flags",
+      flagNamesForMismatchError: "flags",
     }
   );
 }
 
 /** Returns the next step for a member without files that wants to join or rejoin. Returns null if the cluster has no leader. */
-function stepToEnterCluster(context: DecisionContext): Step | null {
+function stepToEnterCluster(context: DecisionContext): StartupStep | null {
   const { intent, clusters, self } = context;
   const { platformState } = context.survey;
   if (platformState !== null && !isDesiredMember(context, self)) return waitStep("notWanted");
   const [cluster, second] = clusters.filter(
     ({ clusterId, leaderAddress }) =>
-      leaderAddress !== null && clusterId === (platformState?.record?.clusterId ?? clusterId),
+      leaderAddress !== null && clusterId === (platformState?.clusterRecord?.clusterId ?? clusterId),
   );
   if (!cluster?.leaderAddress) return null;
   if (second !== undefined) return waitStep("severalClusters");
@@ -143,11 +143,12 @@ function stepToEnterCluster(context: DecisionContext): Step | null {
   return { kind: "apply", clusterId, leader: leaderAddress };
 }
 
-function decideWithPendingCluster(context: DecisionContext, local: OwnFiles): Step {
+function decideForUnrecordedNewCluster(context: DecisionContext, local: OwnFiles): StartupStep {
   const { platformState } = context.survey;
   if (platformState === null) return waitStep("noPlatform");
-  if (platformState.record?.clusterId === local.clusterId) return { kind: "record" };
-  const hasLostSwap = platformState.record !== null && platformState.record.clusterId !== local.replaces;
+  if (platformState.clusterRecord?.clusterId === local.clusterId) return { kind: "record" };
+  const hasLostSwap =
+    platformState.clusterRecord !== null && platformState.clusterRecord.clusterId !== local.replaces;
   if (hasLostSwap || context.clusters.some(({ leaderAddress }) => leaderAddress !== null))
     return { kind: "putAway" };
   if (!local.replaces) {
@@ -157,84 +158,92 @@ function decideWithPendingCluster(context: DecisionContext, local: OwnFiles): St
     return obstacle === null ? { kind: "record" } : waitStep(obstacle);
   }
   if (!isDesiredMember(context, context.self)) return waitStep("notWanted");
-  if (local.forcedAt !== undefined) return decideWithoutLeader(context);
+  if (local.forcedAt !== undefined) return decideWhenNoLeaderToJoin(context);
   // Release 0.5 does not store which recovery order created the new cluster, so that order cannot be checked again.
   // This member's files may be the only copy of the data. So write the new cluster's id to the platform's cluster
   // record, unless the current order has been invalidated.
   if (local.order === undefined)
-    return { kind: context.invalidOrderReason === INVALIDATED_ORDER_REASON ? "putAway" : "record" };
-  const objection = context.order && reasonToRefuseRecovery(context.order, context);
-  const isStillOrdered = context.order !== null && formatRecoveryOrder(context.order) === local.order;
+    return {
+      kind: context.whyRecoveryOrderIsInvalid === INVALIDATED_RECOVERY_ORDER_REASON ? "putAway" : "record",
+    };
+  const objection = context.recoveryOrder && reasonToRefuseRecovery(context.recoveryOrder, context);
+  const isStillOrdered =
+    context.recoveryOrder !== null && formatRecoveryOrder(context.recoveryOrder) === local.order;
   return isStillOrdered && (objection === null || objection.kind === "silence")
-    ? decideWithoutLeader(context)
+    ? decideWhenNoLeaderToJoin(context)
     : { kind: "putAway" };
 }
 
-function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
-  const { intent, survey, order, self, members } = context;
-  const isServing = local.phase === "serving";
-  const isLeaderless = context.leaderlessMs >= LEADERLESS_THRESHOLD_MS;
+function decideAsActiveMember(context: DecisionContext, local: OwnFiles): StartupStep {
+  const { intent, survey, recoveryOrder, self, members } = context;
+  const isServing = local.startupPhase === "serving";
+  const isLeaderless = context.leaderlessMs >= CONSIDERED_LEADERLESS_AFTER_MS;
   const hasLeader = peersWithData(members).some(({ leaderId }) => leaderId !== null);
   const isCopy = isFromOtherInstallation(intent, local);
-  const isNamedAsLost = order?.kind === "force" && order.lostMembers.includes(self.name);
+  const isNamedAsLost = recoveryOrder?.kind === "force" && recoveryOrder.lostMemberNames.includes(self.name);
   const needsVerdict =
-    order !== null || needsManualRecovery(local) || (local.phase === "repairing" && isLeaderless);
+    recoveryOrder !== null ||
+    needsManualRecovery(local) ||
+    (local.startupPhase === "repairing" && isLeaderless);
   if (local.logSummary === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepForRecoveryOrder(context) ?? waitStep("copy", buildRecoveryAdvice(context));
   // Even if a recovery order declares this member lost, the member keeps serving while it has a leader. If that leader
   // still has a majority, it invalidates the order within seconds.
-  if (isNamedAsLost && (!isServing || isLeaderless)) return decideWhenDeclaredLost(context, order);
+  if (isNamedAsLost && (!isServing || isLeaderless))
+    return decideAsMemberDeclaredLost(context, recoveryOrder);
   if (intent.platform !== null && survey.platformState === null) {
-    const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
+    const mayBeOldCopy = local.startupPhase === "opened" && self.kind === "holder" && isOnlyVoter(self);
     if (mayBeOldCopy && context.startupWaitedMs < SOLE_VOTER_PLATFORM_WAIT_MS) return waitStep("noPlatform");
-    return serveUnlessSplitBrain(context, local);
+    return decideToServeUnlessSplitBrain(context, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
-    return decideWithLeader(context, local, self);
+    return decideWhenLeaderExists(context, local, self);
   // Never force a new cluster from diverged files while a cluster with a leader is running. That would cause another
   // split brain.
   const hasLostToRival =
     local.condition === "forked" && context.clusters.some(({ leaderAddress }) => leaderAddress !== null);
   if (hasLeader || hasLostToRival || local.logSummary === "unread" || (isServing && !isLeaderless))
-    return serveUnlessSplitBrain(context, local);
-  return stepForRecoveryOrder(context) ?? decideWithoutRecoveryStep(context, local);
+    return decideToServeUnlessSplitBrain(context, local);
+  return stepForRecoveryOrder(context) ?? decideWhenNoRecoveryCanRun(context, local);
 }
 
-function decideWithLeader(context: DecisionContext, local: OwnFiles, self: ReplicaState): Step {
-  const { order, recoveryOrderText, survey, targetClusterId, invalidOrderReason } = context;
-  if (order !== null && (survey.platformState === null || isLeading(self)))
+function decideWhenLeaderExists(context: DecisionContext, local: OwnFiles, self: ReplicaState): StartupStep {
+  const { recoveryOrder, recoveryOrderText, survey, presumedOwnClusterId, whyRecoveryOrderIsInvalid } =
+    context;
+  if (recoveryOrder !== null && (survey.platformState === null || isLeading(self)))
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: true };
   const advice = {
-    clusterId: targetClusterId,
-    orderText: recoveryOrderText,
-    whyOrderIsIgnored: invalidOrderReason,
+    clusterId: presumedOwnClusterId,
+    recoveryOrderText,
+    whyRecoveryOrderIsIgnored: whyRecoveryOrderIsInvalid,
     members: [],
     isMajorityUnreachable: false,
     remedy: null,
   };
-  return serveUnlessSplitBrain(context, local, advice);
+  return decideToServeUnlessSplitBrain(context, local, advice);
 }
 
 /**
  * Returns the next step when this member's files are in use, its cluster has no leader, and there is no recovery order
  * that this member can carry out now.
  */
-function decideWithoutRecoveryStep(context: DecisionContext, local: OwnFiles): Step {
-  const { intent, order, recoveryOrderText, self, members } = context;
-  const objection = order && reasonToRefuseRecovery(order, context);
-  const isSurvivor = order?.kind === "force" && order.survivor === self.name;
+function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFiles): StartupStep {
+  const { intent, recoveryOrder, recoveryOrderText, self, members } = context;
+  const objection = recoveryOrder && reasonToRefuseRecovery(recoveryOrder, context);
+  const isSurvivor = recoveryOrder?.kind === "force" && recoveryOrder.survivorName === self.name;
   // The old cluster is working again, and this is the member that was ordered to force a new one. It must invalidate
   // the order, or the members that the order declares lost would wait forever.
-  if (isSurvivor && order.lostMembers.length > 0 && objection?.kind === "goesOn")
+  if (isSurvivor && recoveryOrder.lostMemberNames.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
-  const cannotRun = needsManualRecovery(local) || (local.logSummary === "unreadable" && order !== null);
+  const cannotRun =
+    needsManualRecovery(local) || (local.logSummary === "unreadable" && recoveryOrder !== null);
   if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
-  const wouldAct = order?.kind === "force" ? isSurvivor : intent.platform === null;
-  const mayStillWait = local.phase === "closed" && context.startupWaitedMs < RECOVERY_PEER_WAIT_MS;
+  const wouldAct = recoveryOrder?.kind === "force" ? isSurvivor : intent.platform === null;
+  const mayStillWait = local.startupPhase === "closed" && context.startupWaitedMs < RECOVERY_PEER_WAIT_MS;
   if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
-  return serveUnlessSplitBrain(context, local, advice);
+  return decideToServeUnlessSplitBrain(context, local, advice);
 }
 
 /**
@@ -244,50 +253,53 @@ function decideWithoutRecoveryStep(context: DecisionContext, local: OwnFiles): S
  * that this member acknowledges will be lost. So this member waits until the survivor or the platform's cluster record
  * shows that no new cluster was forced.
  */
-function decideWhenDeclaredLost(context: DecisionContext, order: ForceRecoveryOrder): Step {
+function decideAsMemberDeclaredLost(context: DecisionContext, order: OrderToForceNewCluster): StartupStep {
   const { intent, survey, members, recoveryOrderText } = context;
   if (intent.platform !== null && survey.platformState === null) return waitStep("noPlatform");
-  const isReleased = survey.platformState?.record
-    ? hasOrCanElectLeader(members, order.survivor)
+  const isReleased = survey.platformState?.clusterRecord
+    ? hasOrCanElectLeader(members, order.survivorName)
     : hasSurvivorCancelledRecovery(context, order);
   if (isReleased) return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
   return waitStep(
     "namedAsLost",
     hasOrCanElectLeader(members)
-      ? { ...advice, whyOrderIsIgnored: "", remedy: { kind: "removeOrder" } }
+      ? { ...advice, whyRecoveryOrderIsIgnored: "", remedy: { kind: "removeOrder" } }
       : advice,
   );
 }
 
 function hasSurvivorCancelledRecovery(
-  { members, clusters, targetClusterId, recoveryOrderText }: DecisionContext,
-  order: ForceRecoveryOrder,
+  { members, clusters, presumedOwnClusterId, recoveryOrderText }: DecisionContext,
+  order: OrderToForceNewCluster,
 ): boolean {
   // The members that the order declares lost invalidate it only after the survivor has cancelled it. So if one of them
   // has invalidated the order, the survivor must have cancelled it.
   if (
     peersWithData(members).some(
-      ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMembers.includes(name),
+      ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMemberNames.includes(name),
     )
   )
     return true;
-  const survivor = members.find(({ name }) => name === order.survivor);
+  const survivor = members.find(({ name }) => name === order.survivorName);
   // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
   if (survivor?.kind === "holder" && survivor.forceState === null)
-    return hasElectedLeaderSinceOrder(survivor, order) || isOrderInvalidated(order, survivor.refusedOrder);
+    return (
+      hasNewLeaderSinceRecoveryOrder(survivor, order) ||
+      isRecoveryOrderInvalidated(order, survivor.refusedOrder)
+    );
   const led = clusters.find(
-    (cluster) => cluster.clusterId === targetClusterId && cluster.leaderAddress !== null,
+    (cluster) => cluster.clusterId === presumedOwnClusterId && cluster.leaderAddress !== null,
   );
   // The order is also void if an operator has since removed the survivor from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
 }
 
 /** Returns the next action for a member that has no usable files, and cannot join because its cluster has no leader. */
-function decideWithoutLeader(context: DecisionContext): Step {
-  const { intent, survey, order, leaderlessMs } = context;
+function decideWhenNoLeaderToJoin(context: DecisionContext): StartupStep {
+  const { intent, survey, recoveryOrder, leaderlessMs } = context;
   if (intent.platform !== null && survey.platformState === null) return waitStep("noPlatform");
-  if (order === null && leaderlessMs < LEADERLESS_THRESHOLD_MS) return waitStep("noLeader");
+  if (recoveryOrder === null && leaderlessMs < CONSIDERED_LEADERLESS_AFTER_MS) return waitStep("noLeader");
   return stepForRecoveryOrder(context) ?? waitStep("noLeader", buildRecoveryAdvice(context));
 }
 
@@ -300,18 +312,22 @@ function decideWithoutLeader(context: DecisionContext): Step {
  *
  * On a platform, a later "record" step registers the new cluster, provided that the order is still valid.
  */
-function stepForRecoveryOrder(context: DecisionContext): Step | null {
-  const { intent, local, survey, order, self } = context;
-  if (order === null || survey.memberLookupFailure !== "" || reasonToRefuseRecovery(order, context) !== null)
+function stepForRecoveryOrder(context: DecisionContext): StartupStep | null {
+  const { intent, local, survey, recoveryOrder, self } = context;
+  if (
+    recoveryOrder === null ||
+    survey.memberLookupFailure !== "" ||
+    reasonToRefuseRecovery(recoveryOrder, context) !== null
+  )
     return null;
   const isPending = local.kind === "files" && local.standing === "pending";
-  if (order.kind === "force") {
-    if (order.survivor !== self.name || local.kind === "empty") return null;
+  if (recoveryOrder.kind === "force") {
+    if (recoveryOrder.survivorName !== self.name || local.kind === "empty") return null;
     return isPending ? { kind: "record" } : { kind: "force", isCopy: isFromOtherInstallation(intent, local) };
   }
   if (intent.platform !== null) {
     if (self.ordinal !== 0) return null;
-    return isPending ? { kind: "record" } : { kind: "found", order };
+    return isPending ? { kind: "record" } : { kind: "found", order: recoveryOrder };
   }
   if (local.kind === "files") return { kind: "putAway" };
   return context.clusters.length === 0 ? bootstrapStep(context) : null;
@@ -323,7 +339,7 @@ function reasonToAbandonFiles(
 ): "replaced" | "removed" | "outdated" | null {
   if (context.replacedClusterIds.includes(local.clusterId)) return "replaced";
   if (!isActiveMembership(local)) return null;
-  if (isStaleSoleVoterCopy(context, local)) return "outdated";
+  if (wronglyListsSelfAsOnlyVoter(context, local)) return "outdated";
   return context.survey.isOwnRemovalConfirmed ? "removed" : null;
 }
 
@@ -334,10 +350,10 @@ function reasonToAbandonFiles(
  * A peer that reports only two voters does not prove that the files are old. A leader replicates an entry before it
  * syncs its own disk, so even current files may lack the entry that added the second voter.
  */
-function isStaleSoleVoterCopy({ survey }: DecisionContext, local: OwnFiles): boolean {
+function wronglyListsSelfAsOnlyVoter({ survey }: DecisionContext, local: OwnFiles): boolean {
   const log = ownReplicaState(local);
   if (log === null || !isOnlyVoter(log)) return false;
-  const { clusterId, grownAt = 0 } = survey.platformState?.record ?? {};
+  const { clusterId, grownAt = 0 } = survey.platformState?.clusterRecord ?? {};
   if (clusterId === local.clusterId && grownAt > log.configurationIndex) return true;
   return peersWithData(survey.peers).some(
     (peer) =>
@@ -353,15 +369,15 @@ function isStaleSoleVoterCopy({ survey }: DecisionContext, local: OwnFiles): boo
  */
 function hasFilesOfOtherCluster(
   { intent, survey, clusters }: DecisionContext,
-  { clusterId, formerClusters, phase }: OwnFiles,
+  { clusterId, formerClusters, startupPhase }: OwnFiles,
 ): boolean {
   if (clusterId === "") return false;
-  if (survey.platformState?.record) return survey.platformState.record.clusterId !== clusterId;
+  if (survey.platformState?.clusterRecord) return survey.platformState.clusterRecord.clusterId !== clusterId;
   // Ignore the clusters that this member's cluster has replaced. Their members stop when they see the replacement.
   const led = clusters.filter(
     (cluster) => cluster.leaderAddress !== null && !formerClusters.includes(cluster.clusterId),
   );
-  if (phase === "serving" || led.some((cluster) => cluster.clusterId === clusterId)) return false;
+  if (startupPhase === "serving" || led.some((cluster) => cluster.clusterId === clusterId)) return false;
   return led.some(
     ({ members }) =>
       intent.platform !== null || members.some(({ address }) => address === intent.self.address),

@@ -3,7 +3,7 @@ import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type ReplicaState,
   type OwnFiles,
   type SurveyedPeer,
@@ -12,7 +12,7 @@ import {
   ownReplicaState,
 } from "./facts.ts";
 import { prefersExistingCluster } from "./intent.ts";
-import { type RecoveryAdvice, type Step, type WaitStep, waitStep } from "./step.ts";
+import { type RecoveryAdvice, type StartupStep, type WaitStep, waitStep } from "./step.ts";
 
 /** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
 export const PRE_BOOTSTRAP_WAIT_MS = 3000;
@@ -49,24 +49,24 @@ export function groupPeersByCluster(peers: readonly SurveyedPeer[]): readonly Di
  * Returns a wait step that delays a bootstrap, or null when the wait is over. The delay lets an existing cluster
  * contact this member, even if the flags name none of that cluster's members.
  */
-export function waitStepBeforeBootstrap(
-  { rememberedFacts, startupWaitedMs }: Facts,
+export function stepToDelayBootstrap(
+  { rememberedFacts, startupWaitedMs }: StartupFacts,
   listenMs: number,
 ): WaitStep | null {
-  if (rememberedFacts.raftSenderClusterId !== null) return waitStep("called");
+  if (rememberedFacts.idOfClusterThatBlocksBootstrap !== null) return waitStep("called");
   return startupWaitedMs < listenMs ? waitStep("listening") : null;
 }
 
 /**
  * Returns the "serve" step, unless serving would cause a split brain. A one-member cluster stops in two cases:
  * - Another cluster lists this member's address.
- * - A second cluster was forced from the same original cluster, and wins according to `competingClusterWins`.
+ * - A second cluster was forced from the same original cluster, and wins according to `mustYieldToCompetingCluster`.
  */
-export function serveUnlessSplitBrain(
-  { intent, survey, rememberedFacts }: Facts,
+export function decideToServeUnlessSplitBrain(
+  { intent, survey, rememberedFacts }: StartupFacts,
   local: OwnFiles,
   advice: RecoveryAdvice | null = null,
-): Step {
+): StartupStep {
   if (local.condition === "forked") return { kind: "refuse", why: "forked" };
   if (local.condition === "claimed") return { kind: "refuse", why: "claimed" };
   const log = ownReplicaState(local);
@@ -79,13 +79,13 @@ export function serveUnlessSplitBrain(
       rememberedFacts.ownAddressInOtherCluster !== null
     )
       return { kind: "fence", why: "claimed", address: rememberedFacts.ownAddressInOtherCluster };
-    const ahead = rivals.find((rival) => competingClusterWins(rival, log));
+    const ahead = rivals.find((rival) => mustYieldToCompetingCluster(rival, log));
     if (ahead !== undefined) return { kind: "fence", why: "rival", address: ahead.address };
   }
   return {
     kind: "serve",
     advice,
-    competingReplica: rivals[0] ?? findMemberOfReplacedCluster(local, peers) ?? null,
+    memberOfCompetingCluster: rivals[0] ?? findMemberOfReplacedCluster(local, peers) ?? null,
   };
 }
 
@@ -130,7 +130,7 @@ function membersOfCompetingClusters(
  * Otherwise the longer log wins, and the lower member id breaks a tie. Terms are ignored, because they are not
  * comparable across clusters.
  */
-function competingClusterWins(rival: ReplicaState, own: ReplicaState): boolean {
+function mustYieldToCompetingCluster(rival: ReplicaState, own: ReplicaState): boolean {
   if (rival.members.length > 1) return true;
   if (rival.last.index !== own.last.index) return rival.last.index > own.last.index;
   return (rival.id ?? Infinity) < (own.id ?? Infinity);

@@ -1,5 +1,5 @@
 /** Chooses the addresses that a survey asks, and what a member remembers of the answers. */
-import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
+import { type Configuration, findMemberById } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { groupPeersByCluster } from "./clusters.ts";
 import {
@@ -9,34 +9,36 @@ import {
   type PeerSurvey,
   peersWithData,
 } from "./facts.ts";
-import type { AutomaticIntent } from "./intent.ts";
+import type { AutoJoinIntent } from "./intent.ts";
 import { parseRecoveryOrder } from "./order.ts";
 import { isActiveMembership } from "./own-peer-state.ts";
 import { type NamedPeer, addressForMemberName, peersInOrdinalRange } from "./platform.ts";
 
 /** How many peers to contact by a name pattern such as kv-{n}, if the cluster's size is unknown. */
-const ASSUMED_CLUSTER_SIZE = 5;
+const PEERS_TO_TRY_IF_SIZE_UNKNOWN = 5;
 /**
  * The minimum number of peer names to try beyond the initial members, because members may have been added while this
  * one was down.
  */
-const EXTRA_PEERS_TO_TRY = 2;
+const PEERS_TO_TRY_PAST_INITIAL_MEMBERS = 2;
 
 /** Returns the addresses to survey first, in addition to the members in this member's own configuration. */
 export function addressesToSurvey(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   local: NoFiles | OwnFiles,
   { platformState, desiredMembers }: Pick<PeerSurvey, "platformState" | "desiredMembers">,
   rememberedFacts: RememberedFacts,
 ): readonly string[] {
-  const guessed = platformState === null ? guessedPeers(intent, local, desiredMembers) : [];
+  const guessed = platformState === null ? guessPeersFromNamePattern(intent, local, desiredMembers) : [];
   const order = parseRecoveryOrder(platformState?.recoveryOrderText || intent.recoveryOrderText);
   // Once a recovery order has been carried out, stop contacting the survivor that it names. That member may no longer
   // exist, and waiting for it would delay every restart.
   const isPast = local.kind === "files" && isActiveMembership(local) && local.clusterId !== order?.clusterId;
   const survivor =
-    order?.kind === "force" && !isPast ? addressForMemberName(intent, desiredMembers, order.survivor) : null;
-  const saved = local.kind === "empty" ? local.previousCluster?.addresses : local.contacts;
+    order?.kind === "force" && !isPast
+      ? addressForMemberName(intent, desiredMembers, order.survivorName)
+      : null;
+  const saved = local.kind === "empty" ? local.clusterOfSetAsideFiles?.addresses : local.contacts;
   return [
     ...[...desiredMembers, ...guessed].map(({ address }) => address),
     ...(survivor === null ? [] : [survivor]),
@@ -51,28 +53,28 @@ export function addressesToSurvey(
  * Guesses peers from a name pattern such as kv-{n}, starting at 0. A member that joins after the bootstrap also tries
  * the ordinals near its own, because the initial members may no longer exist.
  */
-function guessedPeers(
-  intent: AutomaticIntent,
+function guessPeersFromNamePattern(
+  intent: AutoJoinIntent,
   local: NoFiles | OwnFiles,
   initialMembers: readonly NamedPeer[],
 ): readonly NamedPeer[] {
   const first = peersInOrdinalRange(
     intent.peers,
     0,
-    Math.max(ASSUMED_CLUSTER_SIZE, initialMembers.length + EXTRA_PEERS_TO_TRY),
+    Math.max(PEERS_TO_TRY_IF_SIZE_UNKNOWN, initialMembers.length + PEERS_TO_TRY_PAST_INITIAL_MEMBERS),
   );
   const isInitialMember = initialMembers.some(({ address }) => address === intent.self.address);
   if (isInitialMember || (local.kind === "files" && isActiveMembership(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
   return [
     ...first,
-    ...peersInOrdinalRange(intent.peers, Math.max(0, ordinal - ASSUMED_CLUSTER_SIZE), ordinal),
-    ...peersInOrdinalRange(intent.peers, ordinal, ordinal + ASSUMED_CLUSTER_SIZE),
+    ...peersInOrdinalRange(intent.peers, Math.max(0, ordinal - PEERS_TO_TRY_IF_SIZE_UNKNOWN), ordinal),
+    ...peersInOrdinalRange(intent.peers, ordinal, ordinal + PEERS_TO_TRY_IF_SIZE_UNKNOWN),
   ];
 }
 
 /** Updates what the member remembers from a survey. A cluster that has answered once is remembered while it is unreachable. */
-export function rememberSurvey(
+export function factsAfterSurvey(
   rememberedFacts: RememberedFacts,
   { peers, platformState }: PeerSurvey,
 ): RememberedFacts {
@@ -98,7 +100,7 @@ export function rememberSurvey(
 }
 
 /** Updates the remembered facts after a Claim RPC, in which a cluster says that it lists this server as member `id`. */
-export function rememberMembershipNotice(
+export function factsAfterClaimRpc(
   rememberedFacts: RememberedFacts,
   {
     clusterId,
@@ -110,6 +112,6 @@ export function rememberMembershipNotice(
   return {
     ...rememberedFacts,
     lastSeenCluster: { clusterId, addresses },
-    ownAddressInOtherCluster: memberOf(members, id)?.address ?? null,
+    ownAddressInOtherCluster: findMemberById(members, id)?.address ?? null,
   };
 }

@@ -17,22 +17,23 @@
  *   7. From every waiting state, the printed command leads to one serving cluster, with the data that it has promised.
  */
 import { assert } from "../../../base/assert.ts";
-import { decideAutomatic } from "./automatic.ts";
-import type { Facts, NoFiles, OwnFiles } from "./facts.ts";
-import { decideManual } from "./manual.ts";
+import { decideForAutoJoin } from "./automatic.ts";
+import type { StartupFacts, NoFiles, OwnFiles } from "./facts.ts";
+import { decideForManualMembership } from "./manual.ts";
 import { isActiveMembership } from "./own-peer-state.ts";
 import { buildDecisionContext } from "./decision-context.ts";
-import type { Step } from "./step.ts";
+import type { StartupStep } from "./step.ts";
 
-export function decide(facts: Facts): Step {
+export function decide(facts: StartupFacts): StartupStep {
   const { intent, local, survey } = facts;
   if (local.kind === "etcd") return { kind: "convert" };
-  if (intent.kind === "manual") return assertValidStep(decideManual(intent, local, facts), local);
+  if (intent.kind === "manual")
+    return assertValidStep(decideForManualMembership(intent, local, facts), local);
   if (survey === null) return { kind: "survey" };
-  return assertValidStep(decideAutomatic(buildDecisionContext(intent, local, survey, facts)), local);
+  return assertValidStep(decideForAutoJoin(buildDecisionContext(intent, local, survey, facts)), local);
 }
 
-function assertValidStep(step: Step, local: NoFiles | OwnFiles): Step {
+function assertValidStep(step: StartupStep, local: NoFiles | OwnFiles): StartupStep {
   switch (step.kind) {
     case "bootstrap":
     case "join":

@@ -2,40 +2,40 @@
  * Derives the context for an --auto-join decision from the facts: the target cluster, its members, and the valid
  * recovery order.
  */
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { type DiscoveredCluster, groupPeersByCluster } from "./clusters.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type NoFiles,
   type OwnFiles,
   type PeerSurvey,
   type SurveyedPeer,
   peersWithData,
 } from "./facts.ts";
-import type { AutomaticIntent } from "./intent.ts";
+import type { AutoJoinIntent } from "./intent.ts";
 import {
   NO_CLUSTER_ID,
   RECOVERY_ORDER_SYNTAX,
   type RecoveryOrder,
-  isOrderInvalidated,
+  isRecoveryOrderInvalidated,
   parseRecoveryOrder,
 } from "./order.ts";
-import { isActiveMembership, ownPeerState } from "./own-peer-state.ts";
-import { addressForMemberName, memberNameInOrders } from "./platform.ts";
+import { isActiveMembership, stateToReportToPeers } from "./own-peer-state.ts";
+import { addressForMemberName, memberNameInRecoveryOrders } from "./platform.ts";
 import type { SurveyedMember } from "./step.ts";
 
-export const INVALIDATED_ORDER_REASON =
+export const INVALIDATED_RECOVERY_ORDER_REASON =
   "it is void, because the cluster has been able to go on since. Remove it";
 
-export interface DecisionContext extends Facts {
-  readonly intent: AutomaticIntent;
+export interface DecisionContext extends StartupFacts {
+  readonly intent: AutoJoinIntent;
   readonly local: NoFiles | OwnFiles;
   readonly survey: PeerSurvey;
   /** The clusters that respond and have not been replaced. */
   readonly clusters: readonly DiscoveredCluster[];
   readonly replacedClusterIds: readonly string[];
   /** The cluster that this member belongs to, or would join; NO_CLUSTER_ID if none is known. */
-  readonly targetClusterId: string;
+  readonly presumedOwnClusterId: string;
   /** The target cluster's actual and desired members, sorted by name. */
   readonly members: readonly SurveyedMember[];
   readonly self: SurveyedMember;
@@ -47,23 +47,23 @@ export interface DecisionContext extends Facts {
   /** The recovery order's text, valid or not; "" if there is none. */
   readonly recoveryOrderText: string;
   /** The parsed recovery order; null if there is none, or it is invalid for this cluster. */
-  readonly order: RecoveryOrder | null;
+  readonly recoveryOrder: RecoveryOrder | null;
   /** Why the recovery order is invalid; otherwise "". */
-  readonly invalidOrderReason: string;
+  readonly whyRecoveryOrderIsInvalid: string;
   /** The last recovery order that was invalidated; "" if there is none. */
-  readonly lastInvalidatedOrder: string;
+  readonly lastInvalidatedRecoveryOrder: string;
 }
 
 export function buildDecisionContext(
-  intent: AutomaticIntent,
+  intent: AutoJoinIntent,
   local: NoFiles | OwnFiles,
   survey: PeerSurvey,
-  facts: Facts,
+  facts: StartupFacts,
 ): DecisionContext {
   const view = survey.platformState ?? facts.rememberedFacts.platformState;
   const seen = groupPeersByCluster(survey.peers);
   const replaced = [
-    ...(survey.platformState?.record?.replaced ?? []),
+    ...(survey.platformState?.clusterRecord?.replaced ?? []),
     ...seen.flatMap(({ formerClusters }) => formerClusters),
     ...(local.kind === "files" && local.standing === "replaced" ? [local.clusterId] : []),
   ];
@@ -79,12 +79,12 @@ export function buildDecisionContext(
     replacedClusterIds: replaced,
     recoveryOrderText: given,
   };
-  const clusterId = view?.record?.clusterId ?? targetClusterId(base, parsed);
-  const refused = view?.record?.refused ?? local.refusedOrder;
+  const clusterId = view?.clusterRecord?.clusterId ?? inferOwnClusterId(base, parsed);
+  const refused = view?.clusterRecord?.refused ?? local.refusedOrder;
   const whyInvalid = given === "" ? "" : whyOrderInvalid(parsed, clusterId, refused);
   const order = whyInvalid === "" ? parsed : null;
   const members = collectMembers(base, clusterId, order);
-  const self = defined(
+  const self = requireDefined(
     members.find(({ address }) => address === intent.self.address),
     "a member counts itself",
   );
@@ -95,21 +95,24 @@ export function buildDecisionContext(
   );
   return {
     ...base,
-    targetClusterId: clusterId,
+    presumedOwnClusterId: clusterId,
     members,
     self,
     membersInOtherCluster: inOtherCluster,
-    order,
-    invalidOrderReason: whyInvalid,
-    lastInvalidatedOrder: refused,
+    recoveryOrder: order,
+    whyRecoveryOrderIsInvalid: whyInvalid,
+    lastInvalidatedRecoveryOrder: refused,
   };
 }
 
-type PartialContext = Pick<DecisionContext, "intent" | "local" | "survey" | "rememberedFacts" | "clusters">;
+type PartialDecisionContext = Pick<
+  DecisionContext,
+  "intent" | "local" | "survey" | "rememberedFacts" | "clusters"
+>;
 
 /** Returns the cluster that this member most likely belongs to, for use when there is no cluster record. */
-function targetClusterId(
-  { intent, local, clusters, rememberedFacts }: PartialContext,
+function inferOwnClusterId(
+  { intent, local, clusters, rememberedFacts }: PartialDecisionContext,
   order: RecoveryOrder | null,
 ): string {
   if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER_ID;
@@ -117,7 +120,9 @@ function targetClusterId(
   if (clusters[0] !== undefined) return clusters[0].clusterId;
   if (local.kind === "files") return local.clusterId || NO_CLUSTER_ID;
   if (intent.platform !== null) return NO_CLUSTER_ID;
-  return (rememberedFacts.lastSeenCluster ?? order ?? local.previousCluster)?.clusterId ?? NO_CLUSTER_ID;
+  return (
+    (rememberedFacts.lastSeenCluster ?? order ?? local.clusterOfSetAsideFiles)?.clusterId ?? NO_CLUSTER_ID
+  );
 }
 
 function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
@@ -126,7 +131,7 @@ function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused
     return clusterId === NO_CLUSTER_ID
       ? "no cluster is recorded"
       : `the cluster is ${clusterId} now. Remove it`;
-  return isOrderInvalidated(order, refused) ? INVALIDATED_ORDER_REASON : "";
+  return isRecoveryOrderInvalidated(order, refused) ? INVALIDATED_RECOVERY_ORDER_REASON : "";
 }
 
 /**
@@ -134,13 +139,13 @@ function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused
  * configurations. Guessed addresses that did not answer are left out.
  */
 function collectMembers(
-  base: PartialContext,
+  base: PartialDecisionContext,
   clusterId: string,
   order: RecoveryOrder | null,
 ): readonly SurveyedMember[] {
   const { intent, local, survey, rememberedFacts } = base;
-  const own = { ...ownPeerState(intent, local, survey.platformState), address: intent.self.address };
-  const found = [own, ...survey.peers.map((peer) => markPeerIfUnrelated(clusterId, peer))];
+  const own = { ...stateToReportToPeers(intent, local, survey.platformState), address: intent.self.address };
+  const found = [own, ...survey.peers.map((peer) => asStrangerIfIdentityDiffers(clusterId, peer))];
   const replicas = peersWithData(found);
   const ownId = own.kind === "holder" ? own.id : null;
   const listed = replicas.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
@@ -152,7 +157,9 @@ function collectMembers(
   );
   if (replicas.length === 0 && intent.platform === null) {
     const survivor =
-      order?.kind === "force" ? addressForMemberName(intent, survey.desiredMembers, order.survivor) : null;
+      order?.kind === "force"
+        ? addressForMemberName(intent, survey.desiredMembers, order.survivorName)
+        : null;
     const known = [
       ...(rememberedFacts.lastSeenCluster?.addresses ?? []),
       ...(local.kind === "files" ? (local.contacts ?? []) : []),
@@ -161,7 +168,7 @@ function collectMembers(
   }
   return Array.from(addresses, (address): SurveyedMember => ({
     ...(found.find((peer) => peer.address === address) ?? { kind: "silent", address }),
-    name: memberNameInOrders(intent, survey.desiredMembers, address),
+    name: memberNameInRecoveryOrders(intent, survey.desiredMembers, address),
     ordinal: intent.peers.ordinalOf(address),
   })).toSorted((a, b) => (a.name < b.name ? -1 : 1));
 }
@@ -170,7 +177,7 @@ function collectMembers(
  * Marks a peer as a "stranger" if it belongs to another cluster or was reached through stale DNS. This keeps its answer
  * from being attributed to the member that should be at that address.
  */
-function markPeerIfUnrelated(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
+function asStrangerIfIdentityDiffers(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
   if (peer.kind !== "holder") return peer;
   const { address } = peer;
   const listedAt = peer.members.find(({ id }) => id === peer.id)?.address ?? address;

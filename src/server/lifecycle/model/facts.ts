@@ -7,7 +7,7 @@ import type { LogEnd, SurvivorRankCriteria } from "../../../engine/storage/recov
 import type { Intent } from "./intent.ts";
 import type { NamedPeer, PlatformState } from "./platform.ts";
 
-export interface Facts {
+export interface StartupFacts {
   readonly intent: Intent;
   readonly local: LocalState;
   /** The peers' answers; null if they have not been asked yet. */
@@ -25,17 +25,17 @@ export type LocalState = { readonly kind: "etcd" } | NoFiles | OwnFiles;
 export interface NoFiles {
   readonly kind: "empty";
   /** The cluster whose files were set aside in this directory; null if there is none. */
-  readonly previousCluster: KnownCluster | null;
+  readonly clusterOfSetAsideFiles: KnownCluster | null;
   /** The last recovery order that this member has invalidated; "" if there is none. */
   readonly refusedOrder: string;
 }
 
-export interface OwnFiles extends MembershipRecord {
+export interface OwnFiles extends OwnMembershipRecord {
   readonly kind: "files";
   readonly refusedOrder: string;
   readonly condition: FilesCondition;
   /** The outcome of --force-new-cluster at the previous start; "none" if the flag was absent. */
-  readonly previousForceOutcome: "none" | "done" | "refused";
+  readonly lastForceNewClusterOutcome: "none" | "done" | "refused";
   /**
    * The member addresses from the state file and the `peer-hint` file, which are readable without the log. They may be
    * outdated.
@@ -54,7 +54,7 @@ export interface OwnFiles extends MembershipRecord {
    * How far the member has started. In "repairing", it waits for peers to supply data. In "opened", it has read its
    * files but sent no message yet.
    */
-  readonly phase: "closed" | "repairing" | "opened" | "serving";
+  readonly startupPhase: "closed" | "repairing" | "opened" | "serving";
 }
 
 export type FilesCondition =
@@ -85,7 +85,7 @@ export type MembershipStatus =
   | "replaced";
 
 /** The content of raftkv-standing.json. Release 0.5 writes only the first four fields. */
-export interface MembershipRecord {
+export interface OwnMembershipRecord {
   /** The files' cluster id; "" if they are too damaged to tell. */
   readonly clusterId: string;
   readonly id: MemberId;
@@ -165,7 +165,7 @@ export interface RememberedFacts {
   /** The address under which another cluster lists this member, according to its Claim RPC; null if none was received. */
   readonly ownAddressInOtherCluster: string | null;
   /** The id of a cluster that has recently sent Raft messages here, but has not yet sent its member list (Claim RPC). */
-  readonly raftSenderClusterId: string | null;
+  readonly idOfClusterThatBlocksBootstrap: string | null;
   /** The last answer of the platform. */
   readonly platformState: PlatformState | null;
 }
@@ -179,7 +179,7 @@ export interface KnownCluster {
 export const NO_REMEMBERED_FACTS: RememberedFacts = {
   lastSeenCluster: null,
   ownAddressInOtherCluster: null,
-  raftSenderClusterId: null,
+  idOfClusterThatBlocksBootstrap: null,
   platformState: null,
 };
 
@@ -195,7 +195,7 @@ export const EMPTY_SURVEY: PeerSurvey = {
  * Builds a `ReplicaState` for a member of which only the cluster and the last log entry are known. The member counts as
  * unable to vote.
  */
-export function minimalReplicaState(clusterId: string, last: LogEnd): ReplicaState {
+export function replicaStateFromLogEnd(clusterId: string, last: LogEnd): ReplicaState {
   return {
     kind: "holder",
     clusterId,
@@ -235,7 +235,7 @@ export function isOnlyVoter({ id, mayVote, members }: ReplicaState): boolean {
 }
 
 /** Returns the member's files, and asserts that it has some. */
-export function requireOwnFiles({ local }: Facts): OwnFiles {
+export function requireOwnFiles({ local }: StartupFacts): OwnFiles {
   assert(local.kind === "files", "the member has files");
   return local;
 }

@@ -14,26 +14,29 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
 import {
   type LogEnd,
-  isLessComplete,
+  isLogLessUpToDate,
   rankSurvivors,
 } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import { type ReplicaState, type SurveyedPeer, peersWithData, isLeading } from "./facts.ts";
 
-export interface ForcingMember {
+export interface MemberForcingNewCluster {
   readonly clusterId: string;
   readonly id: MemberId;
   readonly logEnd: LogEnd;
 }
 
 /** Whether a new cluster may be forced. A refusal's `why` ends with what the operator should do instead. */
-export type ForceVerdict =
+export type ForceNewClusterVerdict =
   { readonly kind: "allow" | "askAgain" } | { readonly kind: "refuse"; readonly why: string };
 
 type SurveyedReplica = SurveyedPeer & ReplicaState;
 
 const JOIN_FORCED_CLUSTER_ADVICE = "Remove the flag, and add this member there with an empty directory";
 
-export function checkForceNewCluster(own: ForcingMember, peers: readonly SurveyedPeer[]): ForceVerdict {
+export function checkForceNewCluster(
+  own: MemberForcingNewCluster,
+  peers: readonly SurveyedPeer[],
+): ForceNewClusterVerdict {
   // With stale DNS, this member may have surveyed itself. Ignore that answer.
   const others = peersWithData(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
@@ -48,13 +51,13 @@ export function checkForceNewCluster(own: ForcingMember, peers: readonly Surveye
   if (alive !== null) return refusalVerdict(`${alive}, so two clusters would accept writes. Remove the flag`);
   const rivals = members.filter(({ forceState }) => forceState === "asking");
   const winner = rivals.find(({ id, last }) =>
-    (id ?? Infinity) < own.id ? !isLessComplete(last, own.logEnd) : isLessComplete(own.logEnd, last),
+    (id ?? Infinity) < own.id ? !isLogLessUpToDate(last, own.logEnd) : isLogLessUpToDate(own.logEnd, last),
   );
   if (winner !== undefined)
     return refusalVerdict(
       `${describePeer(winner)} is being forced, too, and its log is at least as complete. ${JOIN_FORCED_CLUSTER_ADVICE}`,
     );
-  const best = rankSurvivors(members).find(({ last }) => isLessComplete(own.logEnd, last));
+  const best = rankSurvivors(members).find(({ last }) => isLogLessUpToDate(own.logEnd, last));
   if (best !== undefined) {
     const ends = `it ends with ${logPositionText(best.last)}, and this member's with ${logPositionText(own.logEnd)}`;
     return refusalVerdict(
@@ -84,7 +87,7 @@ function liveClusterEvidence(ownId: MemberId, members: readonly SurveyedReplica[
   return canElect ? `a majority of the voters is running (servers ${[...ids].join(", ")})` : null;
 }
 
-function refusalVerdict(why: string): ForceVerdict {
+function refusalVerdict(why: string): ForceNewClusterVerdict {
   return { kind: "refuse", why };
 }
 

@@ -5,10 +5,10 @@ import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { AutoJoinSettings } from "./platform.ts";
 
-export type Intent = ManualIntent | AutomaticIntent;
+export type Intent = ManualMembershipIntent | AutoJoinIntent;
 
 /** The intent of a member without --auto-join. The operator adds and removes members, and a member that cannot start exits. */
-export interface ManualIntent {
+export interface ManualMembershipIntent {
   readonly kind: "manual";
   /** The member id from the flags. If null, it comes from the only member in the data directory, or from the cluster. */
   readonly id: MemberId | null;
@@ -17,21 +17,21 @@ export interface ManualIntent {
   /** How to create the files if there are none; null if they must exist. */
   readonly creationMethod: MemberCreationMethod | null;
   /** Whether the member ignores `creationMethod` and rejoins if a running cluster lists its address. */
-  readonly rejoinsIfListed: boolean;
+  readonly rejoinsIfListedByCluster: boolean;
   /** Set by --force-new-cluster, which makes the member a cluster of one unless the previous start had the flag too. */
-  readonly forceNewCluster: ForcedStart | null;
+  readonly forceNewCluster: ForceNewClusterIntent | null;
 }
 
 /**
  * The intent of a member with --auto-join. Members add themselves to the cluster, and only a recovery order can replace
  * the cluster. A member that cannot start waits instead of exiting.
  */
-export interface AutomaticIntent extends AutoJoinSettings {
+export interface AutoJoinIntent extends AutoJoinSettings {
   readonly kind: "automatic";
-  readonly origin: ClusterOrigin;
+  readonly origin: ClusterTokenAndBackup;
 }
 
-export interface ForcedStart {
+export interface ForceNewClusterIntent {
   /** The amount added to the revision (--bump-revision). */
   readonly revisionBump: number;
 }
@@ -50,7 +50,7 @@ export type MemberCreationMethod =
   | { readonly kind: "invalid"; readonly error: Error };
 
 /** Creates the files of an initial member of a new cluster, once all initial members are running. */
-export interface BootstrapStep extends NewCluster {
+export interface BootstrapStep extends NewClusterSpec {
   readonly kind: "bootstrap";
   readonly id: MemberId;
 }
@@ -75,7 +75,7 @@ export interface RejoinStep {
 }
 
 /** The token and the initial data of a new cluster. They must be the same at all initial members. */
-export interface ClusterOrigin {
+export interface ClusterTokenAndBackup {
   /** A token that distinguishes clusters with the same addresses; null if there is none. */
   readonly token: string | null;
   /** The backup from which the cluster is restored; null if the cluster starts empty. */
@@ -87,36 +87,40 @@ export interface ClusterOrigin {
 }
 
 /** A cluster that is to be created. */
-export interface NewCluster {
+export interface NewClusterSpec {
   /** The initial members, sorted by id. */
   readonly members: Configuration;
   /** The cluster's token and backup. Default: neither. */
-  readonly origin?: ClusterOrigin;
+  readonly origin?: ClusterTokenAndBackup;
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
   /** The text that error messages use to name the flags which must be the same at all members. */
-  readonly flagsThatMustMatch: string;
+  readonly flagNamesForMismatchError: string;
 }
 
-export const EMPTY_ORIGIN: ClusterOrigin = { token: null, backupPath: null, revisionBump: 0 };
+export const NO_CLUSTER_TOKEN_OR_BACKUP: ClusterTokenAndBackup = {
+  token: null,
+  backupPath: null,
+  revisionBump: 0,
+};
 
 /** Allows nothing but a start from existing files. */
-export const EXISTING_FILES_ONLY_INTENT: ManualIntent = {
+export const EXISTING_FILES_ONLY_INTENT: ManualMembershipIntent = {
   kind: "manual",
   id: null,
   ownAddresses: [],
   creationMethod: null,
-  rejoinsIfListed: false,
+  rejoinsIfListedByCluster: false,
   forceNewCluster: null,
 };
 
 /** Returns whether an existing cluster that lists this member's address takes precedence over the member's flags. */
 export function prefersExistingCluster(intent: Intent): boolean {
-  return intent.kind === "automatic" || intent.rejoinsIfListed;
+  return intent.kind === "automatic" || intent.rejoinsIfListedByCluster;
 }
 
 /** Returns the intent, and asserts that it is automatic. */
-export function asAutomaticIntent(intent: Intent): AutomaticIntent {
+export function asAutoJoinIntent(intent: Intent): AutoJoinIntent {
   assert(intent.kind === "automatic", "the intent is automatic");
   return intent;
 }

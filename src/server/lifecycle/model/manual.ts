@@ -9,8 +9,8 @@
  *   forked, claimed                                                                  refuse
  *   of a sole member                          another cluster takes precedence       fence
  *   any                                                                              serve
- *   none              rejoinsIfListed         a cluster lists this address           rejoin, or join if never started
- *   none              rejoinsIfListed         a cluster has sent Raft messages       wait
+ *   none              rejoinsIfListedByCluster         a cluster lists this address           rejoin, or join if never started
+ *   none              rejoinsIfListedByCluster         a cluster has sent Raft messages       wait
  *   none              added, lost             a cluster lists this address           join if added, rejoin if lost
  *   none              `creationMethod` is set                                              the step in `creationMethod`
  *   none                                                                             refuse
@@ -19,53 +19,57 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
   PRE_BOOTSTRAP_WAIT_MS,
   type DiscoveredCluster,
-  waitStepBeforeBootstrap,
+  stepToDelayBootstrap,
   groupPeersByCluster,
-  serveUnlessSplitBrain,
+  decideToServeUnlessSplitBrain,
 } from "./clusters.ts";
-import { type Facts, type NoFiles, type OwnFiles, type PeerSurvey, peersWithData } from "./facts.ts";
-import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
-import { type Step, waitStep } from "./step.ts";
+import { type StartupFacts, type NoFiles, type OwnFiles, type PeerSurvey, peersWithData } from "./facts.ts";
+import type { JoinStep, ManualMembershipIntent, RejoinStep } from "./intent.ts";
+import { type StartupStep, waitStep } from "./step.ts";
 
 /** How long an empty member searches for its cluster. This is long enough for a running majority to elect a leader. */
 const CLUSTER_SEARCH_TIMEOUT_MS = 10_000;
 
-interface ListedMembership {
+interface ClusterAndMemberId {
   readonly cluster: DiscoveredCluster;
   readonly id: MemberId;
 }
 
-export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, facts: Facts): Step {
+export function decideForManualMembership(
+  intent: ManualMembershipIntent,
+  local: NoFiles | OwnFiles,
+  facts: StartupFacts,
+): StartupStep {
   if (local.kind === "empty") return decideWithoutFiles(intent, facts);
-  if (intent.forceNewCluster !== null && local.previousForceOutcome === "refused")
+  if (intent.forceNewCluster !== null && local.lastForceNewClusterOutcome === "refused")
     return { kind: "refuse", why: "forceRefused" };
-  if (intent.forceNewCluster !== null && local.previousForceOutcome === "none")
+  if (intent.forceNewCluster !== null && local.lastForceNewClusterOutcome === "none")
     return { kind: "force", isCopy: false };
   const successor = peersWithData(facts.survey?.peers ?? []).find(({ formerClusters }) =>
     formerClusters.includes(local.clusterId),
   );
   if (successor !== undefined) return { kind: "fence", why: "replaced", address: successor.address };
-  return serveUnlessSplitBrain(facts, local);
+  return decideToServeUnlessSplitBrain(facts, local);
 }
 
-function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
-  const { creationMethod, rejoinsIfListed } = intent;
+function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts): StartupStep {
+  const { creationMethod, rejoinsIfListedByCluster } = intent;
   if (creationMethod === null) return { kind: "refuse", why: "noFiles" };
-  const overruling = rejoinsIfListed ? joinOrRejoinIfListed(intent, facts) : null;
+  const overruling = rejoinsIfListedByCluster ? stepToJoinIfListedByCluster(intent, facts) : null;
   if (overruling !== null) return overruling;
   switch (creationMethod.kind) {
     case "bootstrap": {
       // With several initial members, a survey of them reveals an existing cluster. A single member has no peers to
       // ask, so it waits in case such a cluster contacts it.
       const listenMs = creationMethod.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
-      return (rejoinsIfListed ? waitStepBeforeBootstrap(facts, listenMs) : null) ?? creationMethod;
+      return (rejoinsIfListedByCluster ? stepToDelayBootstrap(facts, listenMs) : null) ?? creationMethod;
     }
     case "join":
     case "rejoin":
       return creationMethod;
     case "added":
     case "lost":
-      return decideJoinByOwnAddress(intent, creationMethod.kind, facts);
+      return decideJoinWithoutMemberId(intent, creationMethod.kind, facts);
     case "invalid":
       return { kind: "refuse", why: "invalidFlags" };
   }
@@ -75,7 +79,10 @@ function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
  * Returns the next step toward joining or rejoining a cluster that lists this member, or null if no such cluster is
  * known. Joins and rejoins check their own preconditions, so a wrong choice here fails safely.
  */
-function joinOrRejoinIfListed(intent: ManualIntent, { survey, rememberedFacts }: Facts): Step | null {
+function stepToJoinIfListedByCluster(
+  intent: ManualMembershipIntent,
+  { survey, rememberedFacts }: StartupFacts,
+): StartupStep | null {
   if (survey === null) return { kind: "survey" };
   const { ownAddressInOtherCluster } = rememberedFacts;
   const listing = findMembershipByAddress(
@@ -95,11 +102,11 @@ function joinOrRejoinIfListed(intent: ManualIntent, { survey, rememberedFacts }:
   return cluster.unstartedMemberIds.includes(id) ? buildJoinStep(listing, survey) : buildRejoinStep(listing);
 }
 
-function decideJoinByOwnAddress(
-  { ownAddresses }: ManualIntent,
+function decideJoinWithoutMemberId(
+  { ownAddresses }: ManualMembershipIntent,
   kind: "added" | "lost",
-  { survey, startupWaitedMs }: Facts,
-): Step {
+  { survey, startupWaitedMs }: StartupFacts,
+): StartupStep {
   if (survey === null) return { kind: "survey" };
   const listing = findMembershipByAddress(survey, ownAddresses);
   if (listing !== null && kind === "lost") return buildRejoinStep(listing);
@@ -114,7 +121,7 @@ function decideJoinByOwnAddress(
 function findMembershipByAddress(
   { peers }: PeerSurvey,
   addresses: readonly string[],
-): ListedMembership | null {
+): ClusterAndMemberId | null {
   for (const cluster of groupPeersByCluster(peers)) {
     const member = cluster.members.find(({ address }) => addresses.includes(address));
     if (member !== undefined) return { cluster, id: member.id };
@@ -122,10 +129,10 @@ function findMembershipByAddress(
   return null;
 }
 
-function buildJoinStep({ cluster: { clusterId }, id }: ListedMembership, { peers }: PeerSurvey): JoinStep {
+function buildJoinStep({ cluster: { clusterId }, id }: ClusterAndMemberId, { peers }: PeerSurvey): JoinStep {
   return { kind: "join", id, clusterId, contacts: peersWithData(peers).map(({ address }) => address) };
 }
 
-function buildRejoinStep({ cluster: { clusterId, members }, id }: ListedMembership): RejoinStep {
+function buildRejoinStep({ cluster: { clusterId, members }, id }: ClusterAndMemberId): RejoinStep {
   return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter) };
 }

@@ -16,41 +16,45 @@ export const RECOVERY_ORDER_SYNTAX =
 
 const RECOVERY_ORDER_PATTERN = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
 
-export interface RecoveryTarget {
+export interface RecoveryOrderScope {
   readonly clusterId: string;
   /** The last term in which the order is valid: a leader of a later term invalidates it. */
-  readonly term: number | null;
+  readonly lastValidTerm: number | null;
 }
 
-export interface ForceRecoveryOrder extends RecoveryTarget {
+export interface OrderToForceNewCluster extends RecoveryOrderScope {
   readonly kind: "force";
-  readonly survivor: string;
-  readonly lostMembers: readonly string[];
+  readonly survivorName: string;
+  readonly lostMemberNames: readonly string[];
 }
 
-export type RecoveryOrder = ForceRecoveryOrder | (RecoveryTarget & { readonly kind: "restore" | "empty" });
+export type RecoveryOrder =
+  OrderToForceNewCluster | (RecoveryOrderScope & { readonly kind: "restore" | "empty" });
 
 /** Parses a recovery order. Returns null if the syntax is wrong. */
 export function parseRecoveryOrder(text: string): RecoveryOrder | null {
   const [, clusterId, term, kind, survivor = "", lost] = RECOVERY_ORDER_PATTERN.exec(text) ?? [];
   if (clusterId === undefined) return null;
-  const target = { clusterId, term: term === undefined ? null : Number(term) };
+  const target = { clusterId, lastValidTerm: term === undefined ? null : Number(term) };
   if (kind === "restore" || kind === "empty") return { ...target, kind };
-  return { ...target, kind: "force", survivor, lostMembers: lost?.split("+") ?? [] };
+  return { ...target, kind: "force", survivorName: survivor, lostMemberNames: lost?.split("+") ?? [] };
 }
 
 export function formatRecoveryOrder(order: RecoveryOrder): string {
-  const target = order.term === null ? order.clusterId : `${order.clusterId}@${order.term}`;
+  const target = order.lastValidTerm === null ? order.clusterId : `${order.clusterId}@${order.lastValidTerm}`;
   if (order.kind !== "force") return `${target}:${order.kind}`;
-  return `${target}:force:${order.survivor}${order.lostMembers.length === 0 ? "" : `:${order.lostMembers.join("+")}`}`;
+  return `${target}:force:${order.survivorName}${order.lostMemberNames.length === 0 ? "" : `:${order.lostMemberNames.join("+")}`}`;
 }
 
 /** Returns the lowest term that a recovery order may name, after the order `refused` was invalidated. */
-export function minRecoveryOrderTerm(clusterId: string, refused: string): number {
+export function minTermForNextRecoveryOrder(clusterId: string, refused: string): number {
   const order = parseRecoveryOrder(refused);
-  return order?.clusterId === clusterId ? (order.term ?? 0) + 1 : 0;
+  return order?.clusterId === clusterId ? (order.lastValidTerm ?? 0) + 1 : 0;
 }
 
-export function isOrderInvalidated({ clusterId, term }: RecoveryTarget, refused: string): boolean {
-  return (term ?? 0) < minRecoveryOrderTerm(clusterId, refused);
+export function isRecoveryOrderInvalidated(
+  { clusterId, lastValidTerm }: RecoveryOrderScope,
+  refused: string,
+): boolean {
+  return (lastValidTerm ?? 0) < minTermForNextRecoveryOrder(clusterId, refused);
 }

@@ -4,20 +4,20 @@
  */
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import {
-  type Facts,
-  type MembershipRecord,
+  type StartupFacts,
+  type OwnMembershipRecord,
   type NoFiles,
   type OwnFiles,
   type PeerState,
-  minimalReplicaState,
+  replicaStateFromLogEnd,
   ownReplicaState,
 } from "./facts.ts";
-import type { AutomaticIntent } from "./intent.ts";
+import type { AutoJoinIntent } from "./intent.ts";
 import { type PeerList, type PlatformState, peerNamed } from "./platform.ts";
 import type { WaitStep } from "./step.ts";
 
 /** Returns whether the files belong to a member of a cluster that has not been replaced. */
-export function isActiveMembership({ standing }: MembershipRecord): boolean {
+export function isActiveMembership({ standing }: OwnMembershipRecord): boolean {
   return standing === "new" || standing === "member";
 }
 
@@ -33,7 +33,7 @@ export function needsManualRecovery({ condition }: OwnFiles): boolean {
  *
  * The files of a single member with a non-pod address, such as a converted etcd at localhost, never count as a copy.
  */
-export function isFromOtherInstallation({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
+export function isFromOtherInstallation({ platform, peers }: AutoJoinIntent, local: OwnFiles): boolean {
   const listed = ownReplicaState(local)?.members.map(({ address }) => address) ?? local.savedMemberAddresses;
   const mayBeCopy = listed.length > 1 || listed.some((address) => /^([^.]+\.){3}svc[.:]/.test(address));
   return platform !== null && mayBeCopy && !listed.some((address) => isAddressInInstallation(peers, address));
@@ -52,8 +52,8 @@ function isAddressInInstallation(peers: PeerList, address: string): boolean {
   return namespace === undefined || ownNamespace === undefined || namespace === ownNamespace;
 }
 
-export function ownPeerState(
-  intent: AutomaticIntent,
+export function stateToReportToPeers(
+  intent: AutoJoinIntent,
   local: NoFiles | OwnFiles,
   view: PlatformState | null,
 ): PeerState {
@@ -63,10 +63,10 @@ export function ownPeerState(
     // If this member has forced a new cluster that is not in the platform's cluster record yet, it still reports itself
     // as a replica of the former cluster.
     return replaces && forcedAt
-      ? minimalReplicaState(replaces, forcedAt)
+      ? replicaStateFromLogEnd(replaces, forcedAt)
       : { kind: "starting", hasFiles: true };
   }
-  const isUnrecorded = clusterId !== "" && clusterId !== (view?.record?.clusterId ?? clusterId);
+  const isUnrecorded = clusterId !== "" && clusterId !== (view?.clusterRecord?.clusterId ?? clusterId);
   if (!isActiveMembership(local) || isUnrecorded || logSummary === "unreadable") return { kind: "stopped" };
   if (logSummary === "unread") return { kind: "starting", hasFiles: true };
   const replica = { ...logSummary, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
@@ -78,21 +78,24 @@ export function ownPeerState(
 }
 
 /** The survey answer that a member gives when it cannot describe its files. */
-export const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: false };
+export const STATE_REPORTED_IF_FILES_UNKNOWN: PeerState = { kind: "starting", hasFiles: false };
 
 /**
  * Returns the state that a waiting member reports to its peers' surveys. `step` is null if the member waits because an
  * action has failed.
  */
-export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): PeerState {
-  if (local.kind === "etcd") return UNKNOWN_PEER_STATE;
+export function stateToReportWhileWaiting(
+  { intent, local, survey }: StartupFacts,
+  step: WaitStep | null,
+): PeerState {
+  if (local.kind === "etcd") return STATE_REPORTED_IF_FILES_UNKNOWN;
   if (step?.waitReason === "otherCluster") return { kind: "stopped" };
-  if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.platformState ?? null);
+  if (intent.kind === "automatic") return stateToReportToPeers(intent, local, survey?.platformState ?? null);
   // While waiting for an existing cluster to make contact, answer Status requests as an empty server. A cluster sends
   // its member list (the Claim RPC) only to a server that has answered a Status request.
   const awaitsClaim =
     step?.waitReason === "listening" ||
     step?.waitReason === "called" ||
-    (step?.waitReason === "searching" && intent.rejoinsIfListed);
-  return awaitsClaim ? { kind: "empty" } : UNKNOWN_PEER_STATE;
+    (step?.waitReason === "searching" && intent.rejoinsIfListedByCluster);
+  return awaitsClaim ? { kind: "empty" } : STATE_REPORTED_IF_FILES_UNKNOWN;
 }

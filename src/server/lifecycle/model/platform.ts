@@ -45,9 +45,9 @@ export interface PlatformClusterRecord {
 }
 
 export interface PlatformState {
-  /** The desired number of members. The members with ordinals 0 to `wantedSize` - 1 should run. */
-  readonly wantedSize: number;
-  readonly record: PlatformClusterRecord | null;
+  /** The desired number of members. The members with ordinals 0 to `desiredMemberCount` - 1 should run. */
+  readonly desiredMemberCount: number;
+  readonly clusterRecord: PlatformClusterRecord | null;
   /** The operator's recovery order (order.ts); "" if there is none. */
   readonly recoveryOrderText: string;
   /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
@@ -59,7 +59,7 @@ export interface PlatformState {
 /** Options for a periodic read. After a failure, the platform may back off, and reject such reads for some seconds. */
 export interface PlatformReadOptions {
   /** How long a cached answer may be reused, provided that a watch has seen no change. */
-  readonly maxAgeMs: number;
+  readonly maxCacheAgeMs: number;
 }
 
 /**
@@ -93,7 +93,7 @@ export function peersInOrdinalRange(peers: PeerList, first: number, end: number)
 
 /** Returns the peer with this name in the name pattern; null if it does not match, or there is no pattern. */
 export function peerNamed(peers: PeerList, name: string): NamedPeer | null {
-  const candidates = candidateOrdinals(name).map((ordinal) => peers.at(ordinal));
+  const candidates = possibleOrdinalsIn(name).map((ordinal) => peers.at(ordinal));
   return candidates.find((peer) => peer?.name === name) ?? null;
 }
 
@@ -101,7 +101,7 @@ export function peerNamed(peers: PeerList, name: string): NamedPeer | null {
  * Returns every substring of digits as a number. Any of them may be the ordinal, because a name pattern can have other
  * digits next to {n}, as in 10.0.0.1{n}.
  */
-export function candidateOrdinals(text: string): readonly number[] {
+export function possibleOrdinalsIn(text: string): readonly number[] {
   return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>
     Array.from(digits, (_, last) => Number(digits.slice(0, last + 1))),
   );
@@ -111,7 +111,7 @@ export function candidateOrdinals(text: string): readonly number[] {
  * Returns the name by which recovery orders refer to a member. All members must agree on it, so a member that is not in
  * the configured peer list is named by its address.
  */
-export function memberNameInOrders(
+export function memberNameInRecoveryOrders(
   { peers }: AutoJoinSettings,
   wanted: readonly NamedPeer[],
   address: string,

@@ -4,12 +4,12 @@ import type { ReplicaState, SurveyedPeer } from "./facts.ts";
 import type { BootstrapStep, JoinStep, RejoinStep } from "./intent.ts";
 import type { RecoveryOrder } from "./order.ts";
 
-export type Step =
+export type StartupStep =
   /** Requests for more facts: "survey" asks the peers for their state, and "examine" reads this member's log. */
-  { readonly kind: "survey" } | { readonly kind: "examine" } | ServeStep | WaitStep | Action;
+  { readonly kind: "survey" } | { readonly kind: "examine" } | ServeStep | WaitStep | StepWithSideEffects;
 
 /** Steps that change the member's files or the platform's cluster record, and the step that refuses to start. */
-export type Action =
+export type StepWithSideEffects =
   | { readonly kind: "convert" }
   | BootstrapStep
   | JoinStep
@@ -39,9 +39,9 @@ export type Action =
    * cluster has a leader.
    */
   | { readonly kind: "refuseOrder"; readonly text: string; readonly needsRead: boolean }
-  | RefuseStep;
+  | StartupRefusalStep;
 
-export interface RefuseStep {
+export interface StartupRefusalStep {
   readonly kind: "refuse";
   readonly why:
     | "noFiles"
@@ -65,7 +65,7 @@ export interface ServeStep {
    * A member of a competing cluster, if any. That cluster was either forced from the same original as this member's
    * cluster, or has been replaced but is still running.
    */
-  readonly competingReplica: ReplicaState | null;
+  readonly memberOfCompetingCluster: ReplicaState | null;
 }
 
 export interface WaitStep {
@@ -96,9 +96,9 @@ export type WaitReason =
 export interface RecoveryAdvice {
   readonly clusterId: string;
   /** The recovery order's text; "" if there is none. */
-  readonly orderText: string;
+  readonly recoveryOrderText: string;
   /** Why the recovery order is ignored; "" if it is not. */
-  readonly whyOrderIsIgnored: string;
+  readonly whyRecoveryOrderIsIgnored: string;
   readonly members: readonly SurveyedMember[];
   /** Whether the unreachable voters are a majority, and so may be serving behind a partition. */
   readonly isMajorityUnreachable: boolean;

@@ -1,19 +1,19 @@
 /** Decides whether a recovery order may take effect (rule B9), and what to advise instead. */
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
-import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import { isLogLessUpToDate, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import { type ReplicaState, type PeerState, peersWithData } from "./facts.ts";
-import { type RecoveryOrder, minRecoveryOrderTerm } from "./order.ts";
-import { type DecisionContext, INVALIDATED_ORDER_REASON } from "./decision-context.ts";
+import { type RecoveryOrder, minTermForNextRecoveryOrder } from "./order.ts";
+import { type DecisionContext, INVALIDATED_RECOVERY_ORDER_REASON } from "./decision-context.ts";
 import type { RecoveryAdvice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */
-export const LEADERLESS_THRESHOLD_MS = 5000;
+export const CONSIDERED_LEADERLESS_AFTER_MS = 5000;
 /**
  * How long to wait before suggesting a recovery order while a majority is unreachable. That majority may still be
  * serving behind a network partition, and most partitions end within this time.
  */
-export const PARTITION_GRACE_MS = 20_000;
+export const WAIT_FOR_PARTITION_TO_HEAL_MS = 20_000;
 
 export interface RecoveryRefusal {
   /** "goesOn": the cluster still works. "silence": members are unreachable. "betterData": other data takes precedence. */
@@ -29,15 +29,15 @@ export function reasonToRefuseRecovery(
   order: RecoveryOrder,
   { members, intent, self, membersInOtherCluster }: DecisionContext,
 ): RecoveryRefusal | null {
-  const replicas = rankedForceCandidates(members);
-  if (replicas.some((holder) => hasElectedLeaderSinceOrder(holder, order)))
-    return { kind: "goesOn", why: INVALIDATED_ORDER_REASON };
+  const replicas = eligibleSurvivorsBestFirst(members);
+  if (replicas.some((holder) => hasNewLeaderSinceRecoveryOrder(holder, order)))
+    return { kind: "goesOn", why: INVALIDATED_RECOVERY_ORDER_REASON };
   if (hasOrCanElectLeader(members))
     return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
   if (order.kind === "force" && membersInOtherCluster.length > 0)
     return { kind: "betterData", why: "it would make a second cluster" };
-  const lost = order.kind === "force" ? order.lostMembers : membersInOtherCluster.map(({ name }) => name);
-  const unknown = namesWithUnknownDiskState(members.filter((member) => member !== self)).filter(
+  const lost = order.kind === "force" ? order.lostMemberNames : membersInOtherCluster.map(({ name }) => name);
+  const unknown = namesOfPeersWithUnknownDiskState(members.filter((member) => member !== self)).filter(
     (name) => !lost.includes(name),
   );
   if (unknown.length > 0)
@@ -51,10 +51,10 @@ export function reasonToRefuseRecovery(
     return { kind: "betterData", why: `${usable.name} still has files of the cluster` };
   }
   const [best] = replicas;
-  const survivor = replicas.find(({ name }) => name === order.survivor);
+  const survivor = replicas.find(({ name }) => name === order.survivorName);
   if (survivor === undefined || best === undefined)
-    return { kind: "betterData", why: `${order.survivor} has no files of the cluster` };
-  if (!isLessComplete(survivor.last, best.last)) return null;
+    return { kind: "betterData", why: `${order.survivorName} has no files of the cluster` };
+  if (!isLogLessUpToDate(survivor.last, best.last)) return null;
   return { kind: "betterData", why: `${best.name} has a more complete log` };
 }
 
@@ -62,47 +62,57 @@ export function reasonToRefuseRecovery(
  * Returns whether the cluster has elected a leader since the recovery order was given, which invalidates the order. A
  * log entry with a later term than the order's proves such an election.
  */
-export function hasElectedLeaderSinceOrder({ last }: ReplicaState, { term }: RecoveryOrder): boolean {
-  return (last.term ?? 0) > (term ?? Infinity);
+export function hasNewLeaderSinceRecoveryOrder(
+  { last }: ReplicaState,
+  { lastValidTerm }: RecoveryOrder,
+): boolean {
+  return (last.term ?? 0) > (lastValidTerm ?? Infinity);
 }
 
 /** Returns what to tell the operator of a cluster without a leader. */
 export function buildRecoveryAdvice(context: DecisionContext): RecoveryAdvice {
-  const { order, members, targetClusterId, recoveryOrderText } = context;
-  const objection = order && reasonToRefuseRecovery(order, context);
+  const { recoveryOrder, members, presumedOwnClusterId, recoveryOrderText } = context;
+  const objection = recoveryOrder && reasonToRefuseRecovery(recoveryOrder, context);
   const advice = {
-    clusterId: targetClusterId,
-    orderText: recoveryOrderText,
+    clusterId: presumedOwnClusterId,
+    recoveryOrderText,
     members,
     isMajorityUnreachable: isMajorityUnreachable(members),
   };
   if (context.membersInOtherCluster.length > 0 && !hasOrCanElectLeader(members)) {
     const remedy = { kind: "chooseCluster", others: context.membersInOtherCluster } as const;
-    return { ...advice, whyOrderIsIgnored: objection?.why ?? context.invalidOrderReason, remedy };
+    return {
+      ...advice,
+      whyRecoveryOrderIsIgnored: objection?.why ?? context.whyRecoveryOrderIsInvalid,
+      remedy,
+    };
   }
-  const actor = order?.kind === "force" ? members.find(({ name }) => name === order.survivor) : members[0];
+  const actor =
+    recoveryOrder?.kind === "force"
+      ? members.find(({ name }) => name === recoveryOrder.survivorName)
+      : members[0];
   // The survivor restarts to carry out the order, so it may be unreachable for a while.
   const isRestarting =
-    order?.kind === "force" &&
+    recoveryOrder?.kind === "force" &&
     actor !== undefined &&
-    hasUnknownDiskState(actor) &&
-    context.leaderlessMs < PARTITION_GRACE_MS;
+    isPeerDiskStateUnknown(actor) &&
+    context.leaderlessMs < WAIT_FOR_PARTITION_TO_HEAL_MS;
   if (
-    order !== null &&
+    recoveryOrder !== null &&
     actor !== undefined &&
-    (objection === null || isRestarting || isRecoveryInProgress(order, actor))
+    (objection === null || isRestarting || isRecoveryInProgress(recoveryOrder, actor))
   )
-    return { ...advice, whyOrderIsIgnored: "", remedy: { kind: "awaitMember", name: actor.name } };
+    return { ...advice, whyRecoveryOrderIsIgnored: "", remedy: { kind: "awaitMember", name: actor.name } };
   return {
     ...advice,
-    whyOrderIsIgnored: objection?.why ?? context.invalidOrderReason,
-    remedy: chooseRemedy(context),
+    whyRecoveryOrderIsIgnored: objection?.why ?? context.whyRecoveryOrderIsInvalid,
+    remedy: chooseRemedyForLostQuorum(context),
   };
 }
 
 function isMajorityUnreachable(members: readonly SurveyedMember[]): boolean {
   const voters = votersAmong(members);
-  return voters.length > 0 && voters.filter(hasUnknownDiskState).length >= majority(voters.length);
+  return voters.length > 0 && voters.filter(isPeerDiskStateUnknown).length >= majority(voters.length);
 }
 
 function isRecoveryInProgress(order: RecoveryOrder, actor: SurveyedMember): boolean {
@@ -110,46 +120,54 @@ function isRecoveryInProgress(order: RecoveryOrder, actor: SurveyedMember): bool
 }
 
 /** Returns what the operator should do; null if nothing is needed, or the answer depends on unreachable members. */
-function chooseRemedy({
-  targetClusterId,
+function chooseRemedyForLostQuorum({
+  presumedOwnClusterId,
   members,
   survey,
-  lastInvalidatedOrder,
+  lastInvalidatedRecoveryOrder,
   leaderlessMs,
 }: DecisionContext): Remedy | null {
-  const wantedSize = survey.platformState?.wantedSize ?? Infinity;
+  const wantedSize = survey.platformState?.desiredMemberCount ?? Infinity;
   if (hasOrCanElectLeader(members) || wantedSize === 0) return null;
   const replicas = peersWithData(members);
-  const refusals = [lastInvalidatedOrder, ...replicas.map(({ refusedOrder }) => refusedOrder)];
+  const refusals = [lastInvalidatedRecoveryOrder, ...replicas.map(({ refusedOrder }) => refusedOrder)];
   const term = Math.max(
-    ...refusals.map((text) => minRecoveryOrderTerm(targetClusterId, text)),
+    ...refusals.map((text) => minTermForNextRecoveryOrder(presumedOwnClusterId, text)),
     ...replicas.map((each) => each.term),
   );
-  const [best] = rankedForceCandidates(members);
-  const lost = namesWithUnknownDiskState(members);
+  const [best] = eligibleSurvivorsBestFirst(members);
+  const lost = namesOfPeersWithUnknownDiskState(members);
   if (best === undefined)
-    return lost.length > 0 ? null : { kind: "restore", clusterId: targetClusterId, term: term || null };
+    return lost.length > 0
+      ? null
+      : { kind: "restore", clusterId: presumedOwnClusterId, lastValidTerm: term || null };
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
   // Check whether the unreachable members could be a majority behind a partition. If no peer has reported the voters,
   // as during a repair, assume so whenever any member is unreachable.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : isMajorityUnreachable(members);
-  if (mayBeCutOff && leaderlessMs < PARTITION_GRACE_MS) return null;
-  return { kind: "force", clusterId: targetClusterId, term, survivor: best.name, lostMembers: lost };
+  if (mayBeCutOff && leaderlessMs < WAIT_FOR_PARTITION_TO_HEAL_MS) return null;
+  return {
+    kind: "force",
+    clusterId: presumedOwnClusterId,
+    lastValidTerm: term,
+    survivorName: best.name,
+    lostMemberNames: lost,
+  };
 }
 
 /** Returns whether nothing is known about the files at an address. */
-export function hasUnknownDiskState({ kind }: PeerState): boolean {
+export function isPeerDiskStateUnknown({ kind }: PeerState): boolean {
   return kind === "silent" || kind === "starting" || kind === "stranger";
 }
 
-function namesWithUnknownDiskState(members: readonly SurveyedMember[]): readonly string[] {
-  return members.filter(hasUnknownDiskState).map(({ name }) => name);
+function namesOfPeersWithUnknownDiskState(members: readonly SurveyedMember[]): readonly string[] {
+  return members.filter(isPeerDiskStateUnknown).map(({ name }) => name);
 }
 
 /** Returns the members from which a new cluster can be forced, the best one first. */
-function rankedForceCandidates(
+function eligibleSurvivorsBestFirst(
   members: readonly SurveyedMember[],
 ): readonly (SurveyedMember & ReplicaState)[] {
   return rankSurvivors(peersWithData(members).filter(({ isBlank }) => !isBlank));
@@ -172,7 +190,7 @@ export function hasOrCanElectLeader(
 
 /** Returns the membership according to the most complete log, because an old volume may have an outdated one. */
 function mostCurrentConfiguration(members: readonly SurveyedMember[]): Configuration {
-  return rankedForceCandidates(members).find((holder) => holder.members.length > 0)?.members ?? [];
+  return eligibleSurvivorsBestFirst(members).find((holder) => holder.members.length > 0)?.members ?? [];
 }
 
 function votersAmong(members: readonly SurveyedMember[]): readonly SurveyedMember[] {

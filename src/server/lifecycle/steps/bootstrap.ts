@@ -20,12 +20,12 @@
  * joined the old cluster later do not mix with it (rule P10).
  */
 import { successfulAnswers, askAll, type MemberCallOutcome } from "../../../base/ask-all.ts";
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { formatPeers } from "../../../base/config/peers.ts";
 import { pause } from "../../../base/clock.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
@@ -39,20 +39,20 @@ import {
 } from "../../../engine/storage/server-storage.ts";
 import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
 import { callMemberOnce } from "../../../net/probe.ts";
-import { logRestored, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
-import { whileHoldingPort, type NewServer, checkDiskIsWritable } from "./new-server.ts";
+import { reportRestoredBackup, openBackup, restorePointMismatchAdvice } from "./restoring.ts";
+import { whileHoldingPort, type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import {
-  MAX_SUPPORTED_VERSION,
-  reportedVersion,
-  MIN_VERSION_FOR_LONG_MEMBER_IDS,
+  MAX_SUPPORTED_CLUSTER_VERSION,
+  clusterVersionOrDefault,
+  MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
 } from "../../../engine/kv/cluster-version.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
 import type { BootstrapArgs, ServerStatus } from "../../../../proto/raft.ts";
-import { EMPTY_ORIGIN, type NewCluster } from "../model/intent.ts";
+import { NO_CLUSTER_TOKEN_OR_BACKUP, type NewClusterSpec } from "../model/intent.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const BOOTSTRAP_RPC_TIMEOUT_MS = 10_000;
@@ -62,7 +62,7 @@ const PEER_POLL_INTERVAL_MS = 50;
  * the server with the lowest id, is unreachable.
  */
 const CLUSTER_SEARCH_INTERVAL_MS = 500;
-const WAIT_MESSAGE_INTERVAL_MS = 5000;
+const LOGGING_INTERVAL_WHILE_WAITING_MS = 5000;
 
 const ALL_MEMBERS_NEEDED_ADVICE =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
@@ -85,14 +85,14 @@ interface ExistingClusterDetector {
  * written; "diskFull".
  */
 export async function bootstrap(
-  server: NewServer,
-  cluster: NewCluster,
+  server: MemberSetupContext,
+  cluster: NewClusterSpec,
   stop: AbortSignal,
   calls: ExistingClusterDetector | null = null,
 ): Promise<void> {
   await checkDiskIsWritable(server);
   const {
-    origin: { backupPath: path, archive = null, revisionBump } = EMPTY_ORIGIN,
+    origin: { backupPath: path, archive = null, revisionBump } = NO_CLUSTER_TOKEN_OR_BACKUP,
     clusterId = server.system.randomId(),
   } = cluster;
   await using backup = path === null ? null : await openBackup(server, archive ?? path, revisionBump, stop);
@@ -103,7 +103,7 @@ export async function bootstrap(
     waiting.handlers(),
     () => waiting.whyWaiting,
   );
-  if (path !== null && backup !== null) logRestored(server, path, backup, revisionBump);
+  if (path !== null && backup !== null) reportRestoredBackup(server, path, backup, revisionBump);
 }
 
 /**
@@ -111,7 +111,7 @@ export async function bootstrap(
  * the next attempt.
  */
 export async function createFilesOrRollBack(
-  { fs, stateDirectory, id }: NewServer,
+  { fs, stateDirectory, id }: MemberSetupContext,
   identity: ServerIdentity,
   beginning: InitialServerState,
 ): Promise<void> {
@@ -127,7 +127,7 @@ export async function createFilesOrRollBack(
 
 /** Resolves to the initial members that are not ready to bootstrap, each with the reason. */
 export async function absentMembers(
-  server: NewServer,
+  server: MemberSetupContext,
   members: Configuration,
 ): Promise<readonly { readonly id: MemberId; readonly why: string; readonly runsAt?: string }[]> {
   const others = members.filter(({ id }) => id !== server.id);
@@ -151,7 +151,11 @@ export async function absentMembers(
  * Returns whether the server that sent `status` lists none of the addresses in `members`. Such a server belongs to an
  * unrelated cluster, and may have been reached through stale DNS.
  */
-function isUnrelatedServer({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
+function isUnrelatedServer(
+  { addresses }: MemberSetupContext,
+  members: Configuration,
+  status: ServerStatus,
+): boolean {
   const known = members.flatMap((member) => [member.address, addresses.advertisedAddress(member)]);
   if (status.clusterId !== "") return hasNoMemberAt(status, known);
   const listed = Array.from(status.peers.matchAll(/(?:^|,)\d+=([^,]*)/g), ([, address = ""]) => address);
@@ -159,7 +163,7 @@ function isUnrelatedServer({ addresses }: NewServer, members: Configuration, sta
 }
 
 function askStatuses(
-  { addresses, authenticator }: NewServer,
+  { addresses, authenticator }: MemberSetupContext,
   members: Configuration,
 ): Promise<readonly MemberCallOutcome<Member, ServerStatus>[]> {
   return askAll(members, (member) =>
@@ -170,9 +174,9 @@ function askStatuses(
 type NewClusterIdentity = Omit<BootstrapArgs, "peers">;
 
 class BootstrappingServer {
-  readonly #server: NewServer;
+  readonly #server: MemberSetupContext;
   readonly #members: Configuration;
-  readonly #cluster: NewCluster;
+  readonly #cluster: NewClusterSpec;
   readonly #backup: RestoreSource | null;
   /** A text that describes the member list, the cluster token and the backup. All initial members must have the same text. */
   readonly #bootstrapSettingsText: string;
@@ -191,18 +195,18 @@ class BootstrappingServer {
   #adviceWhileWaiting: string = ALL_MEMBERS_NEEDED_ADVICE;
 
   constructor(
-    server: NewServer,
-    cluster: NewCluster,
+    server: MemberSetupContext,
+    cluster: NewClusterSpec,
     backup: RestoreSource | null,
     calls: ExistingClusterDetector | null,
   ) {
-    const { members, origin: { token, revisionBump } = EMPTY_ORIGIN } = cluster;
+    const { members, origin: { token, revisionBump } = NO_CLUSTER_TOKEN_OR_BACKUP } = cluster;
     this.#server = server;
     this.#members = members;
     this.#bootstrapSettingsText = [
       formatPeers(members),
       ...(token === null ? [] : [`token ${token}`]),
-      ...(backup === null ? [] : [backup.stateIdentity]),
+      ...(backup === null ? [] : [backup.restoredStateId]),
       ...(revisionBump === 0 ? [] : [`--bump-revision ${revisionBump}`]),
       // Release 0.1 does not add this text, so its settings differ and a mixed bootstrap fails. That is intended:
       // release 0.1 would keep the backup's token signing key, and so start with a different state.
@@ -231,10 +235,10 @@ class BootstrappingServer {
       if (this.#filesCreatedPromise !== null) return this.#filesCreatedPromise;
       if (isLowest && missing.length === 0 && this.#existingClusterDetector?.isBootstrapPaused() !== true) {
         const versions = successfulAnswers(outcomes).map((status) =>
-          reportedVersion(status.supportedVersion),
+          clusterVersionOrDefault(status.supportedVersion),
         );
-        const firstVersion = Math.min(MAX_SUPPORTED_VERSION, ...versions);
-        const hasLongIds = firstVersion >= MIN_VERSION_FOR_LONG_MEMBER_IDS;
+        const firstVersion = Math.min(MAX_SUPPORTED_CLUSTER_VERSION, ...versions);
+        const hasLongIds = firstVersion >= MIN_VERSION_FOR_64_BIT_MEMBER_IDS;
         return this.#createCluster(polled, {
           clusterId,
           hasLongIds,
@@ -244,7 +248,7 @@ class BootstrappingServer {
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (system.clock.nowMs() >= logAtMs) {
         void this.#logMissingMembers(stop);
-        logAtMs += WAIT_MESSAGE_INTERVAL_MS;
+        logAtMs += LOGGING_INTERVAL_WHILE_WAITING_MS;
       }
       await pause(system.clock, PEER_POLL_INTERVAL_MS);
     }
@@ -260,7 +264,7 @@ class BootstrappingServer {
     const { clock } = this.#server.system;
     if (clock.nowMs() < this.#nextClusterSearchAtMs) return;
     const own = addresses.advertisedAddress(
-      defined(memberOf(this.#members, id), "a server is a first member"),
+      requireDefined(findMemberById(this.#members, id), "a server is a first member"),
     );
     const isOwn = (member: Member): boolean => addresses.advertisedAddress(member) === own;
     const others = this.#members.slice(1).filter((member) => member.id !== id);
@@ -275,7 +279,7 @@ class BootstrappingServer {
     if (found !== undefined) throw this.#missedBootstrapError(found.status.clusterId, found.member);
   }
 
-  get #yieldsToExistingCluster(): boolean {
+  get #willStopIfListedByOtherCluster(): boolean {
     return this.#existingClusterDetector !== null && this.#members.length === 1 && this.#backup === null;
   }
 
@@ -309,7 +313,7 @@ class BootstrappingServer {
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
-    const flags = this.#cluster.flagsThatMustMatch;
+    const flags = this.#cluster.flagNamesForMismatchError;
     if (peers === this.#bootstrapSettingsText) return id === member.id;
     throw this.#bootstrapError(
       `server ${id} was started with other ${flags}: ${peers}${restorePointMismatchAdvice(this.#backup, peers)}`,
@@ -325,7 +329,7 @@ class BootstrappingServer {
 
   async #createCluster(others: Configuration, ids: NewClusterIdentity): Promise<void> {
     const { clusterId } = ids;
-    this.#server.system.secretFile.create(this.#server.secretPath);
+    this.#server.system.secretFileOperations.create(this.#server.secretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, ids)));
     return this.#createOwnFiles(ids);
@@ -367,16 +371,16 @@ class BootstrappingServer {
   #createOwnFiles({
     clusterId,
     hasLongIds,
-    firstVersion = MIN_VERSION_FOR_LONG_MEMBER_IDS,
+    firstVersion = MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
   }: NewClusterIdentity): Promise<void> {
     const { id, addresses } = this.#server;
-    const lowest = defined(this.#members[0], "a cluster has members");
+    const lowest = requireDefined(this.#members[0], "a cluster has members");
     const identity: ServerIdentity = {
       clusterId,
       serverId: id,
       members: this.#members,
       ...(hasLongIds ? { ...NEW_CLUSTER_IDENTITY_FIELDS, firstVersion } : {}),
-      ...(this.#yieldsToExistingCluster ? { yieldsToClaims: true } : {}),
+      ...(this.#willStopIfListedByOtherCluster ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
     this.#filesCreatedPromise = fetchSecret(this.#server, addresses.dialAddress(lowest)).then(() =>
@@ -395,10 +399,10 @@ class BootstrappingServer {
         role: "waiting",
         peers: this.#bootstrapSettingsText,
         ...(this.#existingClusterDetector?.isBootstrapPaused() === true && {
-          waitingAt: memberOf(this.#members, id)?.address ?? "",
+          waitingAt: findMemberById(this.#members, id)?.address ?? "",
         }),
         pid: process.pid,
-        supportedVersion: MAX_SUPPORTED_VERSION,
+        supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
       }),
       Bootstrap: async ({ peers, ...ids }) => {
         if (this.#filesCreatedPromise !== null || peers !== this.#bootstrapSettingsText) {

@@ -12,22 +12,22 @@ import { pause } from "../../../base/clock.ts";
 import { needsConversion } from "../../../etcd-files/conversion-files.ts";
 import { convertedMembers, type ConvertedMembers } from "../../../etcd-files/converted-cluster.ts";
 import { inspectEtcdDirectory, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
-import { ETCD_MEMBER_DIRECTORY, readDataFilesId } from "../../../etcd-files/member-directory.ts";
+import { ETCD_MEMBER_DIRECTORY, readExpectedPlaceholderId } from "../../../etcd-files/member-directory.ts";
 import { listWalFiles } from "../../../etcd-files/wal.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isLocked, requireSoleOrLocalMembers } from "./conversion.ts";
+import { isLocked, requireMembersOnOneMachine } from "./conversion.ts";
 import { systemClock } from "../../system.ts";
 
 const MAX_CHECK_ATTEMPTS = 3;
 /** How long to wait before checking whether etcd has written. It commits its database every 100 ms. */
-const ETCD_COMMIT_WAIT_MS = 300;
+const WAIT_FOR_BBOLT_COMMIT_MS = 300;
 
 export interface EtcdDirectoryToCheck {
   readonly fs: FileSystem;
   /** etcd's data directory. */
   readonly path: string;
   /** The value of --wal-dir; null for the default. */
-  readonly logDirectory: string | null;
+  readonly walDirectory: string | null;
   /** Whether --force-new-cluster is set. */
   readonly forcesNewCluster: boolean;
   /** Whether the flags make members authenticate to each other, with certificates or a shared secret. */
@@ -54,21 +54,21 @@ export function checkConversion(
   directory: EtcdDirectoryToCheck,
   findings: ConversionFindings,
 ): Promise<ConversionPlan> {
-  return new ConversionCheck(directory, findings).run();
+  return new EtcdConversionCheck(directory, findings).run();
 }
 
-class ConversionCheck {
+class EtcdConversionCheck {
   readonly #directory: EtcdDirectoryToCheck;
   readonly #findings: ConversionFindings;
   readonly #databasePath: string;
-  readonly #logDirectory: string;
+  readonly #walDirectory: string;
   #hasSkippedCheck = false;
 
   constructor(directory: EtcdDirectoryToCheck, findings: ConversionFindings) {
     this.#directory = directory;
     this.#findings = findings;
     this.#databasePath = `${directory.path}/${ETCD_MEMBER_DIRECTORY}/snap/db`;
-    this.#logDirectory = directory.logDirectory ?? `${directory.path}/${ETCD_MEMBER_DIRECTORY}/wal`;
+    this.#walDirectory = directory.walDirectory ?? `${directory.path}/${ETCD_MEMBER_DIRECTORY}/wal`;
   }
 
   async run(): Promise<ConversionPlan> {
@@ -78,14 +78,14 @@ class ConversionCheck {
     );
     const found = await this.#checkWithRetries("the members", async (etcd) => {
       if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
-      if (etcd.isFenced)
+      if (etcd.areWritesFenced)
         this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
       return { cluster: convertedMembers(etcd, forcesNewCluster), isAuthEnabled: etcd.isAuthEnabled };
     });
     if (found === null) return { cluster: null, data: null, isIncomplete: this.#hasSkippedCheck };
     try {
       if (found.isAuthEnabled && this.#directory.provesMembers !== true)
-        requireSoleOrLocalMembers(this.#directory, found.cluster.members);
+        requireMembersOnOneMachine(this.#directory, found.cluster.members);
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
@@ -106,7 +106,7 @@ class ConversionCheck {
   async #checkDirectory(): Promise<void> {
     const { fs, path } = this.#directory;
     // `needsConversion` is safe in a dry run: it changes nothing while etcd's files are in the directory.
-    if ((await readDataFilesId(fs, path)) === null) await needsConversion(fs, path);
+    if ((await readExpectedPlaceholderId(fs, path)) === null) await needsConversion(fs, path);
     else this.#findings.warnings.push(`the files of RaftKV in ${path} would be set aside`);
     await access(path, constants.W_OK).catch((cause: unknown) => {
       throw new RaftKvError("io", `this user cannot write to ${path}: ${describeError(cause)}`, { cause });
@@ -133,13 +133,13 @@ class ConversionCheck {
   async #checkWithRetries<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
     const { fs, path } = this.#directory;
     for (let attempts = 1; ; attempts++) {
-      const before = await this.#modificationTimes();
+      const before = await this.#joinedMtimesOfEtcdFiles();
       try {
-        await using etcd = await inspectEtcdDirectory(fs, path, this.#logDirectory);
+        await using etcd = await inspectEtcdDirectory(fs, path, this.#walDirectory);
         return await use(etcd);
       } catch (error) {
-        await pause(systemClock, ETCD_COMMIT_WAIT_MS);
-        if ((await this.#modificationTimes()) === before) {
+        await pause(systemClock, WAIT_FOR_BBOLT_COMMIT_MS);
+        if ((await this.#joinedMtimesOfEtcdFiles()) === before) {
           if (!(error instanceof RaftKvError)) throw error;
           this.#findings.refusals.push(error.message);
           return null;
@@ -154,8 +154,8 @@ class ConversionCheck {
     }
   }
 
-  async #modificationTimes(): Promise<string> {
-    const logFiles = await listWalFiles(this.#directory.fs, this.#logDirectory).catch(() => []);
+  async #joinedMtimesOfEtcdFiles(): Promise<string> {
+    const logFiles = await listWalFiles(this.#directory.fs, this.#walDirectory).catch(() => []);
     const found = await Promise.all(
       [this.#databasePath, ...logFiles].map((path) => stat(path).catch(() => null)),
     );

@@ -16,14 +16,14 @@
  * and then have been reset to etcd's files.
  */
 import { readFile, stat } from "node:fs/promises";
-import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
+import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
 import { createClusterSecret } from "../../../auth/cluster-secret.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { isLocalAddress } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { reportLongWorkProgress } from "../../../base/long-work.ts";
+import { reportBlockingWorkProgress } from "../../../base/long-work.ts";
 import { createLogger, type Logger } from "../../../base/observability/logger.ts";
 import { authSectionItems } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
@@ -33,7 +33,7 @@ import { replaceEtcdFiles } from "../../../etcd-files/conversion-files.ts";
 import {
   convertedInitialState,
   convertedCluster,
-  CONVERTED_LOG_POSITION,
+  LOG_POSITION_AFTER_CONVERSION,
   type ConvertedCluster,
 } from "../../../etcd-files/converted-cluster.ts";
 import { notConvertedError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
@@ -42,13 +42,13 @@ import { askStatus } from "../../../net/probe.ts";
 import { requiresClientCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
-import { decodeUsers, fetchAndSaveUsers } from "./first-users.ts";
+import { decodeAuthState, copyUsersFromPeer } from "./first-users.ts";
 import { createImportProgressLogger } from "./import-progress.ts";
-import { whileHoldingPort, usesEtcdStyleMemberIds, type NewServer } from "./new-server.ts";
+import { whileHoldingPort, usesEtcdStyleMemberIds, type MemberSetupContext } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { systemClock } from "../../system.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { longIdsField } from "../../../engine/storage/member-ids.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { PendingEtcdConversion } from "../../options.ts";
@@ -59,16 +59,16 @@ const VOTER_POLL_INTERVAL_MS = 50;
  * How long a converting member keeps answering status requests after its own comparison of the voters' data. This lets
  * the other voters finish their comparisons.
  */
-const LINGER_AFTER_COMPARISON_MS = 300;
-const WAIT_MESSAGE_INTERVAL_MS = 5000;
+const LINGER_AFTER_COMPARING_DATA_MS = 300;
+const LOGGING_INTERVAL_WHILE_WAITING_MS = 5000;
 
 /**
  * Creates the server's files from etcd's. After a failure, etcd can still start from its own files. Rejects with
  * RaftKvError: "failedPrecondition" if the files cannot be converted or the members differ; "unavailable" if `stop` is
  * aborted; "io"; or "diskFull".
  */
-export async function convert(
-  server: NewServer,
+export async function convertEtcdDirectory(
+  server: MemberSetupContext,
   conversion: PendingEtcdConversion,
   stop: AbortSignal,
 ): Promise<void> {
@@ -80,14 +80,14 @@ export async function convert(
   const setAside = await new ConvertingServer(server, conversion, log, stop).run();
   log.info("converted the files of etcd", { setAside });
   server.journal?.storeLocally({ kind: "converted", text: "converted the files of etcd" });
-  if (etcd.isFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
+  if (etcd.areWritesFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
   if (etcd.hasV2Keys)
     log.warn("keys of etcd's API v2 were not converted: RaftKV does not serve that API", { setAside });
 }
 
 class ConvertingServer {
-  readonly #server: NewServer;
-  readonly #conversion: PendingEtcdConversion;
+  readonly #server: MemberSetupContext;
+  readonly #pendingEtcdConversion: PendingEtcdConversion;
   readonly #log: Logger;
   readonly #stopSignal: AbortSignal;
   readonly #voters: readonly Member[];
@@ -95,9 +95,9 @@ class ConvertingServer {
   #convertedCluster: ConvertedCluster | null = null;
   #keepsEtcdIds = true;
 
-  constructor(server: NewServer, conversion: PendingEtcdConversion, log: Logger, stop: AbortSignal) {
+  constructor(server: MemberSetupContext, conversion: PendingEtcdConversion, log: Logger, stop: AbortSignal) {
     this.#server = server;
-    this.#conversion = conversion;
+    this.#pendingEtcdConversion = conversion;
     this.#log = log;
     this.#stopSignal = stop;
     this.#voters = conversion.members.filter(({ voter }) => voter);
@@ -105,14 +105,14 @@ class ConvertingServer {
 
   /** Runs the conversion. Resolves to the path where etcd's files were set aside. */
   async run(): Promise<string> {
-    const [server, { etcdDirectory }] = [this.#server, this.#conversion];
+    const [server, { etcdDirectory }] = [this.#server, this.#pendingEtcdConversion];
     const setAside = await whileHoldingPort(server, () => this.#convertOwnData(), this.#handlers());
     if (setAside !== null) return setAside;
     const identity = this.#identity();
     const { clusterId } = identity;
     return replaceEtcdFiles(server.fs, etcdDirectory, async () => {
       if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
-      await fetchAndSaveUsers(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
+      await copyUsersFromPeer(server, clusterId, server.addresses.dialAddress(this.#firstVoter()));
       await createServerStorage(server.fs, server.stateDirectory, identity);
     });
   }
@@ -123,12 +123,17 @@ class ConvertingServer {
    */
   async #convertOwnData(): Promise<string | null> {
     const { fs, stateDirectory, id, secretPath } = this.#server;
-    const { etcdDirectory, members } = this.#conversion;
+    const { etcdDirectory, members } = this.#pendingEtcdConversion;
     const state = await etcdDirectory.readState(createImportProgressLogger(this.#log));
-    const cluster = convertedCluster(etcdDirectory, this.#conversion, state, reportLongWorkProgress);
-    const hasSecret = this.#server.authenticator.secretProofs.isGiven === true;
+    const cluster = convertedCluster(
+      etcdDirectory,
+      this.#pendingEtcdConversion,
+      state,
+      reportBlockingWorkProgress,
+    );
+    const hasSecret = this.#server.authenticator.clusterSecretProofs.isGiven === true;
     if (cluster.state.auth.isEnabled && !hasSecret && !requiresClientCertificates(this.#server))
-      requireSoleOrLocalMembers(etcdDirectory, members);
+      requireMembersOnOneMachine(etcdDirectory, members);
     await etcdDirectory.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
     if (isFirst) createClusterSecret(secretPath);
@@ -142,7 +147,7 @@ class ConvertingServer {
       "run RaftKV; until then, etcd still starts on its files",
       async (status, member) => {
         this.#keepsEtcdIds &&= usesEtcdStyleMemberIds(status);
-        isLate ||= status.commitIndex > CONVERTED_LOG_POSITION.index;
+        isLate ||= status.commitIndex > LOG_POSITION_AFTER_CONVERSION.index;
         if (member !== this.#firstVoter()) return true;
         const address = this.#server.addresses.dialAddress(member);
         await fetchSecret(this.#server, address);
@@ -151,13 +156,13 @@ class ConvertingServer {
             status.clusterId === "" ? await fetchUsersFromPeer(this.#server.authenticator, address) : null;
         return true;
       },
-    ).finally(() => pause(systemClock, members.length > 1 ? LINGER_AFTER_COMPARISON_MS : 0));
+    ).finally(() => pause(systemClock, members.length > 1 ? LINGER_AFTER_COMPARING_DATA_MS : 0));
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
       await this.#pollVotersUntil("have converted their files", async ({ clusterId, commitIndex }) => {
         // Stop waiting once the cluster has committed entries. Any unconverted voter must now rejoin, and it can do so
         // only when this server is running.
-        if (commitIndex > CONVERTED_LOG_POSITION.index) return "all";
+        if (commitIndex > LOG_POSITION_AFTER_CONVERSION.index) return "all";
         return clusterId !== "";
       });
     }
@@ -177,7 +182,7 @@ class ConvertingServer {
   ): Promise<void> {
     const { id, addresses, stateDirectory } = this.#server;
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
-    const known = this.#conversion.members.map(({ address }) => address);
+    const known = this.#pendingEtcdConversion.members.map(({ address }) => address);
     /** The warning to log for each member whose address has led to the wrong server, for example through stale DNS. */
     const mistaken = new Map<Member, string>();
     const ask = async (member: Member): Promise<void> => {
@@ -190,7 +195,10 @@ class ConvertingServer {
           member,
           `${address} is not converting files of etcd, but looks for a running cluster`,
         );
-      const difference = describeDataMismatch(status, defined(this.#convertedCluster, "the files were read"));
+      const difference = describeDataMismatch(
+        status,
+        requireDefined(this.#convertedCluster, "the files were read"),
+      );
       if (difference !== null && status.clusterId !== "" && hasNoMemberAt(status, [...known, address]))
         return void mistaken.set(member, `${address} ${difference}`);
       if (difference !== null)
@@ -218,7 +226,7 @@ class ConvertingServer {
       this.#log.info(`waiting until all voters ${what}`, { members });
       for (const reason of mistaken.values())
         this.#log.warn("another server answers for a voter", { reason });
-      logAtMs += WAIT_MESSAGE_INTERVAL_MS;
+      logAtMs += LOGGING_INTERVAL_WHILE_WAITING_MS;
     }
   }
 
@@ -235,7 +243,7 @@ class ConvertingServer {
         role: "waiting",
         peers: read().sourceDescription,
         pid: process.pid,
-        supportedVersion: MAX_SUPPORTED_VERSION,
+        supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
@@ -250,12 +258,12 @@ class ConvertingServer {
   }
 
   #identity(): ServerIdentity {
-    const { longIds, ...identity } = defined(this.#convertedCluster, "the files were read").identity;
+    const { longIds, ...identity } = requireDefined(this.#convertedCluster, "the files were read").identity;
     return { ...identity, ...longIdsField({ longIds: this.#keepsEtcdIds ? longIds : null }) };
   }
 
   #firstVoter(): Member {
-    return defined(this.#voters[0], "a converted cluster has a voter");
+    return requireDefined(this.#voters[0], "a converted cluster has a voter");
   }
 
   #isVoter(): boolean {
@@ -264,8 +272,8 @@ class ConvertingServer {
 }
 
 async function fetchUsersFromPeer(authenticator: Authenticator, address: string): Promise<AuthState> {
-  const { users } = await checkPeer(authenticator, address);
-  if (users !== "") return decodeUsers(users, address);
+  const { users } = await askIfAcceptedAsPeerWithAuth(authenticator, address);
+  if (users !== "") return decodeAuthState(users, address);
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${PEER_AUTH_HINT}`);
 }
 
@@ -284,7 +292,7 @@ function describeDataMismatch(
  * Throws unless there is only one member, or all members are on this machine. Called if authentication is enabled
  * without certificates or a configured secret, because remote members then cannot authenticate each other.
  */
-export function requireSoleOrLocalMembers(
+export function requireMembersOnOneMachine(
   { path }: Pick<EtcdDirectory, "path">,
   members: readonly Member[],
 ): void {

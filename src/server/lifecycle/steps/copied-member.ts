@@ -6,16 +6,16 @@
  * starts at once if a running majority has every entry that the copy records as synced. Without such a majority, it
  * starts after a timeout if the copied files are consistent, and keeps polling if they are not (rebuilding.ts).
  */
-import { readFileHandler } from "../../../api/peer/member-files.ts";
+import { createReadFileRpcHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
 import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import { hardStateAfterLostLogTail, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
+import { hardStateAfterLostLogTail, hardStateAfterForgottenVotes } from "../../../engine/raft/hard-state.ts";
 import { isLessUpToDate } from "../../../engine/raft/snapshot-position.ts";
-import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
+import type { RecoverableFileSet } from "../../../engine/storage/copies/recovery-candidate.ts";
 import {
-  adoptCandidate,
-  findCandidateInCopy,
+  adoptFileSet,
+  findRecoverableFileSetInCopy,
   detectCopiedFiles,
   type CopiedFiles,
 } from "../../../engine/storage/copies/copied-files.ts";
@@ -25,10 +25,10 @@ import { recordLostLogTail } from "../../../engine/storage/rebuild/set-aside.ts"
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import type { ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { MemberProcess } from "../../options.ts";
-import { whileHoldingPort, type NewServer } from "./new-server.ts";
+import type { MemberComponents } from "../../options.ts";
+import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
 import { mayHaveAuthEnabled } from "./saved-users.ts";
-import { type TermPoll, pollTerms } from "./term-poll.ts";
+import { type TermPollResult, pollTerms } from "./term-poll.ts";
 
 /**
  * How long a member with copied files waits for all voters to report their log positions. The members' copies may end
@@ -43,16 +43,16 @@ const SHORT_LOG_WARNING =
   "the log of this copy lacks entries that the original had synced. Writes during the copying explain that. If the original was not " +
   "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
 
-interface CopiedServer extends NewServer {
+interface CopiedFilesContext extends MemberSetupContext {
   readonly files: ServerPaths;
-  readonly process: MemberProcess;
+  readonly process: MemberComponents;
 }
 
 /**
  * Prepares the member's files for a start if they are a copy. Resolves to true if a usable checkpoint and log were
  * recovered from the copy.
  */
-export async function startFromCopy(server: CopiedServer): Promise<boolean> {
+export async function recoverIfFilesWereCopied(server: CopiedFilesContext): Promise<boolean> {
   const { fs, files, id, process } = server;
   const copy = await detectCopiedFiles(fs, files);
   if (copy === null) return false;
@@ -68,7 +68,7 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
     if (copy.kind === "copy" || candidate !== null) process.log.warn(COPY_WARNING, fields, "startedFromCopy");
     if (candidate === null) return false;
     if (isLessUpToDate(candidate.lastPosition, copy.endMark)) process.log.warn(SHORT_LOG_WARNING, fields);
-    await pollVotersAndAdopt(server, candidate, copy);
+    await pollVotersAndAcceptCopiedFiles(server, candidate, copy);
     return true;
   } finally {
     await lock.release();
@@ -77,9 +77,11 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
 
 /**
  * Resolves to a consistent checkpoint and log from copied files. Resolves to null if none is found, if the files are
- * not a copy, or if `adoptCopy` has already accepted them.
+ * not a copy, or if `tryAcceptCopiedFiles` has already accepted them.
  */
-export async function findUnadoptedCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
+export async function findUsableStateIfFilesWereCopied(
+  server: CopiedFilesContext,
+): Promise<RecoverableFileSet | null> {
   const copy = await detectCopiedFiles(server.fs, server.files);
   return copy && findUsableStateInCopy(server, copy);
 }
@@ -89,10 +91,10 @@ export async function findUnadoptedCopy(server: CopiedServer): Promise<RecoveryC
  * entries, because only --force-new-cluster may accept such a loss.
  */
 async function findUsableStateInCopy(
-  { fs, files }: CopiedServer,
+  { fs, files }: CopiedFilesContext,
   copy: CopiedFiles,
-): Promise<RecoveryCandidate | null> {
-  const candidate = await findCandidateInCopy(fs, files, copy);
+): Promise<RecoverableFileSet | null> {
+  const candidate = await findRecoverableFileSetInCopy(fs, files, copy);
   // Skip the truncation check for files of older releases, which record no `origin`. The check relies on the size of
   // log files, and their padding in those releases is unknown.
   if (copy.endMark.origin === undefined) return candidate;
@@ -105,44 +107,52 @@ async function findUsableStateInCopy(
  * Accepts the copied files as this member's state, and resolves to true. Resolves to false if the term poll gives no
  * upper bound for the entries that the original member may have acknowledged. The caller must hold the member's lock.
  */
-export async function adoptCopy(
-  { fs, files, id }: CopiedServer,
-  candidate: RecoveryCandidate,
-  { highestLogPosition, highestTerm }: TermPoll,
+export async function tryAcceptCopiedFiles(
+  { fs, files, id }: CopiedFilesContext,
+  candidate: RecoverableFileSet,
+  { highestLogPosition, highestTerm }: TermPollResult,
 ): Promise<boolean> {
-  const { state, lastPosition, configuration } = candidate;
+  const { stateFileContent, lastPosition, configuration } = candidate;
   // With an empty configuration, the poll had no voters to ask, and so proves nothing.
   if (highestLogPosition === null || configuration.length === 0) return false;
-  const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, lastPosition.term), id);
+  const voted = hardStateAfterForgottenVotes(
+    stateFileContent.hardState,
+    Math.max(highestTerm, lastPosition.term),
+    id,
+  );
   const hardState = isLessUpToDate(lastPosition, highestLogPosition)
     ? hardStateAfterLostLogTail(voted, highestLogPosition)
     : voted;
-  const synced = await readSyncedEnd(fs, files.directory, state);
+  const synced = await readSyncedEnd(fs, files.directory, stateFileContent);
   if ((synced?.index ?? 0) > Math.max(lastPosition.index, highestLogPosition.index))
     await recordLostLogTail(fs, files);
-  await adoptCandidate(fs, files, candidate, hardState);
+  await adoptFileSet(fs, files, candidate, hardState);
   return true;
 }
 
-async function pollVotersAndAdopt(
-  server: CopiedServer,
-  candidate: RecoveryCandidate,
+async function pollVotersAndAcceptCopiedFiles(
+  server: CopiedFilesContext,
+  candidate: RecoverableFileSet,
   copy: CopiedFiles,
 ): Promise<void> {
   const { fs, files, id, addresses, process } = server;
   const { clock } = server.system;
-  const { configuration, state, lastPosition } = candidate;
-  const { clusterId } = state.identity;
+  const { configuration, stateFileContent, lastPosition } = candidate;
+  const { clusterId } = stateFileContent.identity;
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
       const poll = await pollTerms(server, clusterId, configuration);
       // A majority's answers are enough only if the files are certainly a copy. If changed file attributes are the only
       // evidence, the files may be a damaged original, so all voters must answer.
-      const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajority : null;
+      const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajorityIsUp : null;
       const isEnough =
         !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);
       if (
-        await adoptCopy(server, candidate, isEnough ? { ...poll, highestLogPosition: majorityBound } : poll)
+        await tryAcceptCopiedFiles(
+          server,
+          candidate,
+          isEnough ? { ...poll, highestLogPosition: majorityBound } : poll,
+        )
       )
         return;
       if (poll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
@@ -156,7 +166,7 @@ async function pollVotersAndAdopt(
   return whileHoldingPort(
     { ...server, authority: { ...NO_USERS, isEnabled } },
     keepAsking,
-    { ReadFile: readFileHandler(fs, files, clusterId, () => lastPosition) },
+    { ReadFile: createReadFileRpcHandler(fs, files, clusterId, () => lastPosition) },
     () => "has a copy of its files, and waits for the other voters",
   );
 }

@@ -6,18 +6,18 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { authSectionItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
-import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
+import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { saveUsers } from "../../../engine/storage/users-file.ts";
-import type { NewServer } from "./new-server.ts";
+import type { MemberSetupContext } from "./new-server.ts";
 
 /** Encodes the users and roles for a CheckPeer response; "" if authentication is disabled. */
-export function encodeUsers(auth: AuthState): string {
+export function encodeAuthState(auth: AuthState): string {
   return auth.isEnabled ? JSON.stringify(authSectionItems(auth)) : "";
 }
 
-/** Parses the result of `encodeUsers`. Throws a RaftKvError that names the sender's `address` if the users are invalid. */
-export function decodeUsers(text: string, address: string): AuthState {
+/** Parses the result of `encodeAuthState`. Throws a RaftKvError that names the sender's `address` if the users are invalid. */
+export function decodeAuthState(text: string, address: string): AuthState {
   const loader = new AuthLoader();
   const sections = JSON.parse(text) as ReturnType<typeof authSectionItems>;
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
@@ -29,12 +29,12 @@ export function decodeUsers(text: string, address: string): AuthState {
  * Saves the users and roles of the member at `address`. Rejects with RaftKvError if the member does not respond or refuses this server,
  * or if the file cannot be written.
  */
-export async function fetchAndSaveUsers(
-  { fs, stateDirectory, id, authenticator }: NewServer,
+export async function copyUsersFromPeer(
+  { fs, stateDirectory, id, authenticator }: MemberSetupContext,
   clusterId: string,
   address: string,
 ): Promise<void> {
-  const member = await checkPeer(authenticator, address).catch((error: unknown) => {
+  const member = await askIfAcceptedAsPeerWithAuth(authenticator, address).catch((error: unknown) => {
     // Earlier releases do not implement CheckPeer.
     if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
     throw error;
@@ -46,7 +46,7 @@ export async function fetchAndSaveUsers(
     );
   }
   if (member === null || member.users === "") return;
-  const auth = decodeUsers(member.users, address);
+  const auth = decodeAuthState(member.users, address);
   await makeDirectoryDurably(fs, stateDirectory);
   await saveUsers(fs, stateDirectory, { clusterId, serverId: id }, auth);
 }

@@ -2,14 +2,18 @@
  * Announces that this member is forcing a new cluster, so that only one of several such members succeeds
  * (model/force-guard.ts).
  */
-import { remoteFileSource } from "../../../api/peer/member-files.ts";
+import { remoteFileChunkReader } from "../../../api/peer/member-files.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
 import type { FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
 import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
-import type { MemberProcess } from "../../options.ts";
-import { FORCE_ANNOUNCEMENT_FILE, type ForceAnnouncement, readPeerJsonFile } from "../facts/survey.ts";
-import { type NewServer, serveStartupHandlers } from "./new-server.ts";
+import type { MemberComponents } from "../../options.ts";
+import {
+  FORCED_START_ANNOUNCEMENT_FILE,
+  type ForcedStartAnnouncement,
+  readPeerJsonFile,
+} from "../facts/survey.ts";
+import { type MemberSetupContext, serveStartupHandlers } from "./new-server.ts";
 
 /** How long to wait for this pod's DNS name to be updated. Kubernetes caches a name for 30 s. */
 const DNS_UPDATE_TIMEOUT_MS = 35_000;
@@ -20,16 +24,16 @@ const DNS_POLL_INTERVAL_MS = 1000;
  * member is reachable under its own DNS name, because a restarted pod has a new IP address. Rejects with RaftKvError
  * "io" if a port cannot be opened.
  */
-export async function announceForce(
-  server: NewServer & MemberProcess,
+export async function announceForcedStart(
+  server: MemberSetupContext & MemberComponents,
   former: FormerCluster,
-  notice: ForceAnnouncement,
+  notice: ForcedStartAnnouncement,
   mayBePod: boolean,
 ): Promise<void> {
   const { openPorts, addresses, authenticator, system } = server;
   if (former.otherMembers.length === 0) return;
   const ReadFile = async (request: { clusterId: string; name: string }): Promise<{ data: Uint8Array }> => {
-    if (request.clusterId !== former.clusterId || request.name !== FORCE_ANNOUNCEMENT_FILE)
+    if (request.clusterId !== former.clusterId || request.name !== FORCED_START_ANNOUNCEMENT_FILE)
       throw new RaftKvError("unavailable", `server ${notice.id} is forcing a new cluster`);
     return { data: encodeTextRecord(JSON.stringify(notice)) };
   };
@@ -41,12 +45,15 @@ export async function announceForce(
     clock.nowMs() < endMs;
     await pause(clock, DNS_POLL_INTERVAL_MS)
   ) {
-    using own = remoteFileSource(
+    using own = remoteFileChunkReader(
       authenticator.privilegedDialer,
       addresses.advertisedAddress(former.localMember),
       former.clusterId,
     );
-    if ((await readPeerJsonFile<ForceAnnouncement>(own.source, FORCE_ANNOUNCEMENT_FILE))?.id === notice.id)
+    if (
+      (await readPeerJsonFile<ForcedStartAnnouncement>(own.source, FORCED_START_ANNOUNCEMENT_FILE))?.id ===
+      notice.id
+    )
       return;
   }
 }

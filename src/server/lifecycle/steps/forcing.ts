@@ -14,13 +14,13 @@ import {
 } from "../../../engine/storage/recovery/forced-cluster.ts";
 import type { ForcedStartMarker } from "../facts/force-mark.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
-import { type ForceAnnouncement, type SurveyDependencies, surveyPeers } from "../facts/survey.ts";
+import { type ForcedStartAnnouncement, type SurveyDependencies, surveyPeers } from "../facts/survey.ts";
 import { checkForceNewCluster } from "../model/force-guard.ts";
-import type { AutomaticIntent } from "../model/intent.ts";
+import type { AutoJoinIntent } from "../model/intent.ts";
 
 /** A peer that does not answer within this time counts as lost. */
 const PEER_ANSWER_TIMEOUT_MS = 10_000;
-const CONCURRENT_FORCE_POLL_MS = 200;
+const COMPETING_SURVIVOR_POLL_MS = 200;
 
 const LOST_WRITES_WARNING =
   "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged.";
@@ -32,7 +32,7 @@ const REUSED_REVISIONS_WARNING =
 const SKIPPED_TXN_WARNING =
   "a transaction is left out, even if it was acknowledged. Later writes may have other revisions, and later transactions other outcomes";
 
-interface SurvivingServer extends SurveyDependencies, StateLocation {
+interface ForceNewClusterDependencies extends SurveyDependencies, StateLocation {
   readonly id: MemberId;
   readonly log: Logger;
 }
@@ -41,30 +41,30 @@ interface SurvivingServer extends SurveyDependencies, StateLocation {
  * Publishes `notice`, which tells the other members that this one is forcing a new cluster. `notice` is kept by
  * reference, so if the caller changes it later, the other members see the change.
  */
-export type ForceAnnouncer = (former: FormerCluster, notice: ForceAnnouncement) => Promise<void>;
+export type ForcedStartAnnouncer = (former: FormerCluster, notice: ForcedStartAnnouncement) => Promise<void>;
 
 /**
  * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects like `forceNewClusterOnDisk`, and with
  * RaftKvError "failedPrecondition" if the peers' answers forbid it.
  */
 export async function forceNewCluster(
-  server: SurvivingServer,
+  server: ForceNewClusterDependencies,
   mark: ForcedStartMarker,
   bump: number,
   clusterId: string,
-  announce: ForceAnnouncer | null,
+  announce: ForcedStartAnnouncer | null,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
   const check = async (former: FormerCluster): Promise<void> => {
-    const objection = await reasonToRefuseForce(server, former, announce);
+    const objection = await reasonNotToForceNewCluster(server, former, announce);
     if (objection !== null) await mark.saveRefusalAndThrow(objection);
   };
   const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, {
-    clusterId,
+    newClusterId: clusterId,
     revisionBump: bump,
-    checkBeforeRewrite: check,
+    checkBeforeChangingFiles: check,
   });
-  await mark.set();
+  await mark.write();
   logForcedCluster(
     log,
     forced,
@@ -78,18 +78,18 @@ export async function forceNewCluster(
  * Forces a new cluster for a recovery order. On a platform, the new cluster may serve only after it is registered
  * there. Rejects with RaftKvError.
  */
-export async function forceClusterForRecovery(
-  server: SurvivingServer,
-  { platform, self }: AutomaticIntent,
+export async function forceNewClusterForRecoveryOrder(
+  server: ForceNewClusterDependencies,
+  { platform, self }: AutoJoinIntent,
   isCopy: boolean,
   clusterId: string,
-  announce: ForceAnnouncer,
+  announce: ForcedStartAnnouncer,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
   const check = async (former: FormerCluster): Promise<void> => {
     const objection = isCopy
       ? null
-      : await reasonToRefuseForce(server, former, platform === null ? announce : null);
+      : await reasonNotToForceNewCluster(server, former, platform === null ? announce : null);
     if (objection !== null) throw new RaftKvError("unavailable", objection);
     if (platform !== null)
       await writeMembershipRecord(server, {
@@ -101,9 +101,9 @@ export async function forceClusterForRecovery(
       });
   };
   const forcing = {
-    clusterId,
+    newClusterId: clusterId,
     revisionBump: ADVISED_REVISION_BUMP,
-    checkBeforeRewrite: check,
+    checkBeforeChangingFiles: check,
     ...(isCopy && { address: self.address }),
   };
   const forced = await forceNewClusterOnDisk(fs, stateDirectory, id, forcing);
@@ -114,16 +114,16 @@ export async function forceClusterForRecovery(
  * Resolves to the reason why this member must not force a new cluster, or to null if it may. If another member is
  * trying the same, surveys the peers repeatedly until the conflict is settled.
  */
-async function reasonToRefuseForce(
-  server: SurvivingServer,
+async function reasonNotToForceNewCluster(
+  server: ForceNewClusterDependencies,
   former: FormerCluster,
-  announce: ForceAnnouncer | null,
+  announce: ForcedStartAnnouncer | null,
 ): Promise<string | null> {
   const { id } = server;
   const { clusterId, lastEntry, otherMembers } = former;
-  const notice: ForceAnnouncement = { id, last: lastEntry, state: "asking" };
+  const notice: ForcedStartAnnouncement = { id, last: lastEntry, state: "asking" };
   await announce?.(former, notice);
-  for (; ; await pause(server.authenticator.dialer.network.clock, CONCURRENT_FORCE_POLL_MS)) {
+  for (; ; await pause(server.authenticator.dialer.network.clock, COMPETING_SURVIVOR_POLL_MS)) {
     const peers = await surveyPeers(server, {
       members: otherMembers,
       clusterId,
@@ -163,6 +163,6 @@ function logForcedCluster(
     log.warn("the state file was not used, because it does not fit the other files", {
       why: forced.stateFileDamage,
     });
-  for (const why of forced.skippedTransactions) log.warn(SKIPPED_TXN_WARNING, { why });
+  for (const why of forced.skippedTransactionMessages) log.warn(SKIPPED_TXN_WARNING, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
 }

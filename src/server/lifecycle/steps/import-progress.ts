@@ -1,4 +1,4 @@
-import { reportLongWorkProgress } from "../../../base/long-work.ts";
+import { reportBlockingWorkProgress } from "../../../base/long-work.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import type { ImportProgressCallback } from "../../../etcd-files/import.ts";
 import { systemClock } from "../../system.ts";
@@ -9,7 +9,7 @@ const LOG_INTERVAL_MS = 2000;
 export function createImportProgressLogger(log: Logger): ImportProgressCallback {
   let logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   return (step, bytes, totalBytes) => {
-    reportLongWorkProgress();
+    reportBlockingWorkProgress();
     if (systemClock.nowMs() < logAtMs) return;
     log.info(`${step} the data of etcd`, { bytes, totalBytes });
     logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;

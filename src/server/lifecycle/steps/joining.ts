@@ -18,12 +18,12 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import {
-  reportedVersion,
-  MAX_SUPPORTED_VERSION,
+  clusterVersionOrDefault,
+  MAX_SUPPORTED_CLUSTER_VERSION,
   programTooOldError,
 } from "../../../engine/kv/cluster-version.ts";
 import { pause } from "../../../base/clock.ts";
-import { memberOf, incarnationField } from "../../../engine/raft/configuration.ts";
+import { findMemberById, incarnationField } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../../engine/raft/hard-state.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
@@ -33,9 +33,9 @@ import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
 import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
-import { targetClusterStatuses } from "../../../net/target-cluster.ts";
-import { fetchAndSaveUsers } from "./first-users.ts";
-import { whileHoldingPort, type NewServer } from "./new-server.ts";
+import { keepStatusesOfIntendedCluster } from "../../../net/target-cluster.ts";
+import { copyUsersFromPeer } from "./first-users.ts";
+import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 
@@ -62,7 +62,7 @@ interface ConfirmedLeader {
  * - "diskFull"
  */
 export async function join(
-  server: NewServer,
+  server: MemberSetupContext,
   contacts: readonly string[],
   stop: AbortSignal,
   knownId: string | null = null,
@@ -71,12 +71,12 @@ export async function join(
   await whileHoldingPort(server, async () => {
     const { address, status, readIndex } = await findLeader(server, contacts, stop, knownId);
     const { clusterId, members, unstarted, term } = status;
-    if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
+    if (findMemberById(members, id) !== null && findMemberById(unstarted, id) === null) {
       throw new NoFilesError(
         `server ${id} cannot join: cluster ${clusterId} has a member of this id, but its files are not here. A new member needs another --id`,
       );
     }
-    await fetchAndSaveUsers(server, clusterId, address);
+    await copyUsersFromPeer(server, clusterId, address);
     const identity = {
       clusterId,
       serverId: id,
@@ -90,7 +90,7 @@ export async function join(
 }
 
 async function findLeader(
-  server: NewServer,
+  server: MemberSetupContext,
   contacts: readonly string[],
   stop: AbortSignal,
   knownId: string | null,
@@ -106,7 +106,7 @@ async function findLeader(
 
 /** Makes one attempt to find and confirm the leader. Resolves to the reason if it fails. */
 async function tryFindLeader(
-  server: NewServer,
+  server: MemberSetupContext,
   contacts: readonly string[],
   knownId: string | null,
 ): Promise<ConfirmedLeader | string> {
@@ -115,7 +115,7 @@ async function tryFindLeader(
   const running = statuses.filter(
     (each) => each.members.length > 0 && (knownId === null || each.clusterId === knownId),
   );
-  const meant = targetClusterStatuses(running, contacts);
+  const meant = keepStatusesOfIntendedCluster(running, contacts);
   if (meant === null) return `the servers at ${contacts.join(", ")} belong to different clusters`;
   // Prefer contacts that know a leader: a removed server knows none, but may have a later term than the cluster.
   const [latest] = meant.toSorted(
@@ -123,7 +123,7 @@ async function tryFindLeader(
   );
   if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
   const { clusterId } = latest;
-  const unsupported = programTooOldError(reportedVersion(latest.clusterVersion));
+  const unsupported = programTooOldError(clusterVersionOrDefault(latest.clusterVersion));
   if (unsupported !== null) throw cannotJoinError(id, unsupported.message);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
@@ -153,7 +153,7 @@ export async function confirmLeader(
   try {
     const { code, index: readIndex } = await client.call(
       "ReadIndex",
-      { clusterId, supportedVersion: MAX_SUPPORTED_VERSION },
+      { clusterId, supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION },
       PEER_ANSWER_TIMEOUT_MS,
     );
     const status = await client.call("Status", {}, PEER_ANSWER_TIMEOUT_MS);

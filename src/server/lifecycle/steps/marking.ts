@@ -7,17 +7,17 @@ import { offlineBackupCommand } from "../../../health/command-text.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
 import { LeftOutOfForcedClusterError } from "../../../engine/storage/refusal.ts";
 import {
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DIVERGED_MARKER_FILE,
   serverPaths,
 } from "../../../engine/storage/server-files.ts";
 import { type StateLocation, writeMembershipRecord } from "../facts/own-files.ts";
-import { REFUSED_ORDER_FILE } from "../facts/read-local.ts";
-import { type Facts, type OwnFiles, requireOwnFiles, peersWithData } from "../model/facts.ts";
-import { asAutomaticIntent } from "../model/intent.ts";
-import type { Action } from "../model/step.ts";
+import { REFUSED_RECOVERY_ORDER_FILE } from "../facts/read-local.ts";
+import { type StartupFacts, type OwnFiles, requireOwnFiles, peersWithData } from "../model/facts.ts";
+import { asAutoJoinIntent } from "../model/intent.ts";
+import type { StepWithSideEffects } from "../model/step.ts";
 
-export type PersistedDecision = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
+export type PersistedDecision = Extract<StepWithSideEffects, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
 /**
  * Stores a decision in a marker file or in the platform's cluster record. After storing a "fence" decision, always
@@ -27,7 +27,7 @@ export type PersistedDecision = Extract<Action, { kind: "giveUp" | "fence" | "re
 export async function persistDecision(
   location: StateLocation,
   step: PersistedDecision,
-  facts: Facts,
+  facts: StartupFacts,
 ): Promise<void> {
   const { fs, stateDirectory } = location;
   const { clusterId, id } = requireOwnFiles(facts);
@@ -37,16 +37,16 @@ export async function persistDecision(
       nullIfRaftKvError,
     );
   } else if (step.kind === "refuseOrder") {
-    const record = facts.survey?.platformState?.record;
+    const record = facts.survey?.platformState?.clusterRecord;
     if (record)
-      await asAutomaticIntent(facts.intent).platform?.compareAndSwapRecord(record, {
+      await asAutoJoinIntent(facts.intent).platform?.compareAndSwapRecord(record, {
         ...record,
         refused: step.text,
       });
-    else await replaceFile(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`, Buffer.from(step.text));
+    else await replaceFile(fs, `${stateDirectory}/${REFUSED_RECOVERY_ORDER_FILE}`, Buffer.from(step.text));
   } else {
     const { directory } = serverPaths(stateDirectory, id);
-    const path = `${directory}/${step.why === "claimed" ? LISTED_BY_OTHER_CLUSTER_FILE : DIVERGED_MARKER_FILE}`;
+    const path = `${directory}/${step.why === "claimed" ? ADDRESS_CONFLICT_MARKER_FILE : DIVERGED_MARKER_FILE}`;
     const why = step.why === "claimed" ? "" : clusterReplacedText(step, requireOwnFiles(facts), path);
     await fs
       .writeFile(path, Buffer.from(why))
@@ -57,7 +57,7 @@ export async function persistDecision(
 }
 
 function clusterReplacedText(
-  { why, address }: Extract<Action, { kind: "fence" }>,
+  { why, address }: Extract<StepWithSideEffects, { kind: "fence" }>,
   own: OwnFiles,
   mark: string,
 ): string {

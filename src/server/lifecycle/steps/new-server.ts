@@ -8,16 +8,19 @@ import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
 import type { PortTlsSettings } from "../../../net/tls.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
-import type { Addresses } from "../../../net/member-addresses.ts";
+import type { MemberAddressBook } from "../../../net/member-addresses.ts";
 import { httpService } from "../../../api/http/http-service.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../../../api/http/other-sites.ts";
 import { NO_LEADER_PROBLEM } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
 import type { ClientPort, PeerListenOptions, ServerOptions } from "../../options.ts";
-import { MIN_VERSION_FOR_LONG_MEMBER_IDS, reportedVersion } from "../../../engine/kv/cluster-version.ts";
-import { OpenPorts, type ListeningPort } from "../../open-ports.ts";
+import {
+  MIN_VERSION_FOR_64_BIT_MEMBER_IDS,
+  clusterVersionOrDefault,
+} from "../../../engine/kv/cluster-version.ts";
+import { ListeningPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
-import type { System } from "../../system.ts";
+import type { OperatingSystem } from "../../system.ts";
 import { clientPortGuard, portAccessRules, type PortPolicy } from "../../port-guard.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
@@ -33,14 +36,14 @@ const STATUS_URL_PATH = "/v3/raftkv/Status";
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 /** A server whose files do not exist yet. */
-export interface NewServer extends PortTlsSettings {
-  readonly system: System;
+export interface MemberSetupContext extends PortTlsSettings {
+  readonly system: OperatingSystem;
   readonly fs: FileSystem;
   readonly stateDirectory: string;
   /** The absolute path of the shared secret's file. */
   readonly secretPath: string;
   readonly id: MemberId;
-  readonly addresses: Addresses;
+  readonly addresses: MemberAddressBook;
   readonly authenticator: Authenticator;
   /** The hosts on which the peer port listens. */
   readonly hosts: readonly string[];
@@ -48,7 +51,7 @@ export interface NewServer extends PortTlsSettings {
   /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
   readonly further?: NonNullable<PeerListenOptions["further"]>;
   /** The process's open ports. If absent, the ports are closed once the files exist. */
-  readonly openPorts?: OpenPorts;
+  readonly openPorts?: ListeningPorts;
   /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "storeLocally" | "events">;
   /** The users against which calls are authorized until the files exist. If absent, authentication is disabled. */
@@ -71,12 +74,12 @@ export interface NewServer extends PortTlsSettings {
  * Afterwards `handlers` are removed, but `newServer.openPorts` stay open.
  */
 export async function whileHoldingPort<T>(
-  newServer: NewServer,
+  newServer: MemberSetupContext,
   create: () => Promise<T>,
   handlers: PeerHandlers = {},
   whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
-  const ports = newServer.openPorts ?? new OpenPorts(newServer.system);
+  const ports = newServer.openPorts ?? new ListeningPorts(newServer.system);
   await using cleanUp = new AsyncDisposableStack();
   if (ports !== newServer.openPorts) cleanUp.defer(() => ports.close());
   await serveStartupHandlers(newServer, ports, handlers, whyWaiting);
@@ -96,8 +99,8 @@ export async function whileHoldingPort<T>(
  * its own handlers on the same ports.
  */
 export async function serveStartupHandlers(
-  newServer: NewServer,
-  ports: OpenPorts,
+  newServer: MemberSetupContext,
+  ports: ListeningPorts,
   handlers: PeerHandlers,
   whyWaiting: () => string,
 ): Promise<void> {
@@ -134,7 +137,7 @@ export async function serveStartupHandlers(
     return server;
   };
   for (const [position, { hosts, port, tls }] of [newServer, ...further].entries()) {
-    const open = ports.portAt("peer", position);
+    const open = ports.getOrCreatePort("peer", position);
     const server = newRpcServer(open, {
       hosts,
       port,
@@ -152,7 +155,7 @@ export async function serveStartupHandlers(
     await open.serve(server, { hosts, port }, "waiting");
   }
   for (const [position, at] of (options?.clientPorts ?? []).entries()) {
-    const open = ports.portAt("client", position);
+    const open = ports.getOrCreatePort("client", position);
     await open.serve(newRpcServer(open, at), at, "waiting");
   }
 }
@@ -162,7 +165,11 @@ export async function serveStartupHandlers(
  * every JSON call except Status. If it accepted them, they would be queued, and wrongly served once the member has
  * started.
  */
-function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
+function startupHttpHandler(
+  { options }: MemberSetupContext,
+  at: ClientPort,
+  server: () => RpcServer,
+): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
     httpService({
       version: options?.releaseVersion ?? "",
@@ -185,7 +192,7 @@ function startupHttpHandler({ options }: NewServer, at: ClientPort, server: () =
  * Writes and syncs a test file, and rejects if that fails. An unwritable disk must be detected before the cluster
  * starts to rely on this member.
  */
-export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer): Promise<void> {
+export async function checkDiskIsWritable({ fs, stateDirectory, id }: MemberSetupContext): Promise<void> {
   const { temporaryStateFile } = serverPaths(stateDirectory, id);
   await makeDirectoryDurably(fs, stateDirectory);
   // Remove any leftover temporary file first. After a power loss during a rename, it may be a hard link to the state
@@ -203,7 +210,7 @@ export async function checkDiskIsWritable({ fs, stateDirectory, id }: NewServer)
  */
 export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
   return clusterId === ""
-    ? reportedVersion(supportedVersion) >= MIN_VERSION_FOR_LONG_MEMBER_IDS
+    ? clusterVersionOrDefault(supportedVersion) >= MIN_VERSION_FOR_64_BIT_MEMBER_IDS
     : Boolean(longIds);
 }
 

@@ -14,12 +14,12 @@ const DISK_FULL_POLL_MS = 1000;
  * How long a follower with a full disk must make no progress before it may discard its files. Until then, a checkpoint
  * or garbage collection may free space.
  */
-const STALL_BEFORE_DISCARD_MS = 10_000;
+const APPLY_STALL_BEFORE_FILE_DISCARD_MS = 10_000;
 /**
  * The minimum time before a member that started without data may discard its files again. Discards are limited because
  * each one costs a full snapshot transfer.
  */
-const MIN_DISCARD_INTERVAL_MS = 600_000;
+const MIN_TIME_BETWEEN_FILE_DISCARDS_MS = 600_000;
 
 export type OtherVoterStatus = Pick<
   ServerStatus,
@@ -36,7 +36,7 @@ export type OtherVoterStatus = Pick<
   | "firstLogIndex"
 >;
 
-export interface FullDiskFollower {
+export interface FullDiskRecoveryDependencies {
   readonly clock: Clock;
   readonly diskSpace: Pick<DiskSpace, "isFull" | "lackedSpaceForSnapshot">;
   readonly startedWithoutData: boolean;
@@ -44,7 +44,7 @@ export interface FullDiskFollower {
   readonly voterCount: () => number;
   readonly freeBytes: () => Promise<number>;
   /** Resolves to the free space plus the size of the member's files. */
-  readonly freeBytesAfterDiscard: () => Promise<number>;
+  readonly bytesFreeIfFilesDiscarded: () => Promise<number>;
   /** Resolves to the status of each other voter, with null for those that do not respond. */
   readonly askOtherVoters: () => Promise<readonly (OtherVoterStatus | null)[]>;
   /** Reads all values of the leader's checkpoint, and resolves to whether they are intact. */
@@ -53,26 +53,26 @@ export interface FullDiskFollower {
    * Called when the snapshot does not fit on the disk, but the member must not discard its files. Called again only if
    * the reason changes.
    */
-  readonly onDiscardBlocked: (reason: string) => void;
+  readonly onCannotDiscardFiles: (reason: string) => void;
 }
 
 /**
  * Resolves to true when the member should discard its files to make space for the leader's snapshot, and to false after
  * `stop`.
  */
-export async function waitUntilDiscardNeeded(
-  follower: FullDiskFollower,
+export async function waitUntilFilesMustBeDiscarded(
+  follower: FullDiskRecoveryDependencies,
   stop: AbortSignal,
 ): Promise<boolean> {
   const { clock, diskSpace } = follower;
-  const notBeforeMs = clock.nowMs() + (follower.startedWithoutData ? MIN_DISCARD_INTERVAL_MS : 0);
+  const notBeforeMs = clock.nowMs() + (follower.startedWithoutData ? MIN_TIME_BETWEEN_FILE_DISCARDS_MS : 0);
   let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
   let reason = "";
   for (; !stop.aborted; await waitForNextPoll(clock, DISK_FULL_POLL_MS)) {
     const index = follower.appliedIndex();
     if (!diskSpace.isFull && !diskSpace.lackedSpaceForSnapshot) continue;
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
-    if (clock.nowMs() < stuck.sinceMs + STALL_BEFORE_DISCARD_MS) continue;
+    if (clock.nowMs() < stuck.sinceMs + APPLY_STALL_BEFORE_FILE_DISCARD_MS) continue;
     const others = await follower.askOtherVoters();
     // Read the snapshot's size from the leader's status instead of waiting for a transfer. The leader retains its log
     // for a follower with a full disk, and so may never send that follower a snapshot.
@@ -81,14 +81,14 @@ export async function waitUntilDiscardNeeded(
     const neededBytes = diskBytesNeededForSnapshot(snapshotBytes);
     if (neededBytes <= (await follower.freeBytes())) continue;
     let obstacle: string | null;
-    if (neededBytes > (await follower.freeBytesAfterDiscard()))
+    if (neededBytes > (await follower.bytesFreeIfFilesDiscarded()))
       obstacle = "the data would not fit without them either: enlarge the disk, or delete keys and compact";
     else if (clock.nowMs() < notBeforeMs) obstacle = "it began empty less than 10 minutes ago";
     else obstacle = reasonToKeepFiles(others, follower.voterCount(), snapshotIndex);
     if (obstacle === null && (await follower.verifyLeaderCheckpoint())) return !stop.aborted;
     obstacle ??=
       "the leader's checkpoint could not be verified, and these files may have the last copy of a value";
-    if (obstacle !== reason) follower.onDiscardBlocked(obstacle);
+    if (obstacle !== reason) follower.onCannotDiscardFiles(obstacle);
     reason = obstacle;
   }
   return false;

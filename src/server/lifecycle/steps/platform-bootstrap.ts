@@ -3,30 +3,30 @@
  * cluster id. It then writes that id to the platform's cluster record by compare-and-swap, and serves only if the swap
  * succeeds. So the record never names a cluster without files, and if two members bootstrap, only one ever serves.
  */
-import { defined } from "../../../base/assert.ts";
+import { requireDefined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import { NEW_CLUSTER_IDENTITY_FIELDS } from "../../../engine/storage/storage.ts";
-import type { MemberProcess } from "../../options.ts";
+import type { MemberComponents } from "../../options.ts";
 import { writeMembershipRecord } from "../facts/own-files.ts";
-import { type Facts, requireOwnFiles } from "../model/facts.ts";
-import type { AutomaticIntent, ClusterOrigin } from "../model/intent.ts";
+import { type StartupFacts, requireOwnFiles } from "../model/facts.ts";
+import type { AutoJoinIntent, ClusterTokenAndBackup } from "../model/intent.ts";
 import { NO_CLUSTER_ID, type RecoveryOrder, formatRecoveryOrder } from "../model/order.ts";
 import type { NamedPeer } from "../model/platform.ts";
 import { createFilesOrRollBack } from "./bootstrap.ts";
-import { type NewServer, checkDiskIsWritable } from "./new-server.ts";
-import { logRestored, openBackup } from "./restoring.ts";
+import { type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
+import { reportRestoredBackup, openBackup } from "./restoring.ts";
 
 /**
  * Creates the files of a one-member cluster, which may serve only after it is registered on the platform.
  * `inEmptyDirectory` sets existing files aside, and then calls its argument.
  */
 export async function bootstrapAlone(
-  server: NewServer & MemberProcess,
+  server: MemberSetupContext & MemberComponents,
   { address }: NamedPeer,
   order: RecoveryOrder | null,
-  { backupPath, archive, revisionBump }: ClusterOrigin,
+  { backupPath, archive, revisionBump }: ClusterTokenAndBackup,
   inEmptyDirectory: (create: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
   const { id, system, options, log } = server;
@@ -56,7 +56,7 @@ export async function bootstrapAlone(
       backup === null ? {} : restoredInitialState(backup, identity),
     );
   });
-  if (backupPath !== null && backup !== null) logRestored(server, backupPath, backup, revisionBump);
+  if (backupPath !== null && backup !== null) reportRestoredBackup(server, backupPath, backup, revisionBump);
   else if (order !== null) log.warn("began an empty cluster, as ordered", { replaces });
 }
 
@@ -65,18 +65,21 @@ export async function bootstrapAlone(
  * if the record has changed, or the outcome is unknown.
  */
 export async function registerClusterOnPlatform(
-  server: NewServer & MemberProcess,
-  intent: AutomaticIntent,
-  facts: Facts,
+  server: MemberSetupContext & MemberComponents,
+  intent: AutoJoinIntent,
+  facts: StartupFacts,
 ): Promise<void> {
-  const platform = defined(intent.platform, "only a platform has a record");
-  const { record, recoveryOrderText } = defined(facts.survey?.platformState, "the platform has answered");
+  const platform = requireDefined(intent.platform, "only a platform has a record");
+  const { clusterRecord, recoveryOrderText } = requireDefined(
+    facts.survey?.platformState,
+    "the platform has answered",
+  );
   const { clusterId, id, replaces } = requireOwnFiles(facts);
   const former = replaces ?? (recoveryOrderText === `${NO_CLUSTER_ID}:restore` ? NO_CLUSTER_ID : null);
-  const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
+  const replaced = [...(clusterRecord?.replaced ?? []), ...(former ? [former] : [])];
   if (
-    record?.clusterId !== clusterId &&
-    !(await platform.compareAndSwapRecord(record, { clusterId, replaced }))
+    clusterRecord?.clusterId !== clusterId &&
+    !(await platform.compareAndSwapRecord(clusterRecord, { clusterId, replaced }))
   )
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");
   await writeMembershipRecord(server, { clusterId, id, standing: "new" });

@@ -11,18 +11,22 @@
  * repair succeeds, because it may have the last copy of an entry.
  */
 import { NO_USERS } from "../../../auth/guard.ts";
-import { readFileHandler, fetchValuesHandler, remoteFileSource } from "../../../api/peer/member-files.ts";
+import {
+  createReadFileRpcHandler,
+  fetchValuesHandler,
+  remoteFileChunkReader,
+} from "../../../api/peer/member-files.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import { pauseUnlessAborted } from "../../../base/clock.ts";
-import { DAMAGED_COPY_DISK_FRACTION } from "../../../engine/node/maintenance/disk-policy.ts";
-import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import { FREE_DISK_SHARE_FOR_DAMAGED_FILE } from "../../../engine/node/maintenance/disk-policy.ts";
+import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import {
   repairStateFileBitFlip,
   findDamage,
   type StorageDamage,
-  RetiredFilesError,
+  EarlierIncarnationError,
 } from "../../../engine/storage/rebuild/damage.ts";
 import { saveDamagedCopy, readDamagedFile } from "../../../engine/storage/rebuild/damaged-files.ts";
 import { resetFilesForRejoin, rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
@@ -31,12 +35,12 @@ import {
   type RecoverableState,
 } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { pathOfFileError, withoutAdvice } from "../../../engine/storage/refusal.ts";
-import { listServers, type ServerPaths } from "../../../engine/storage/server-files.ts";
+import { listServerIdsOnDisk, type ServerPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
-import type { MemberProcess } from "../../options.ts";
-import { whileHoldingPort, type NewServer } from "./new-server.ts";
+import type { MemberComponents } from "../../options.ts";
+import { whileHoldingPort, type MemberSetupContext } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
 import { truncateDamagedLogTail, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
@@ -44,9 +48,9 @@ import { mayHaveAuthEnabled } from "./saved-users.ts";
 import { PeerAddressFile } from "../../peer-hint.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
+import type { RecoverableFileSet } from "../../../engine/storage/copies/recovery-candidate.ts";
 import { replaceLostStateFile } from "../../../engine/storage/rebuild/lost-state.ts";
-import { adoptCopy, findUnadoptedCopy } from "./copied-member.ts";
+import { tryAcceptCopiedFiles, findUsableStateIfFilesWereCopied } from "./copied-member.ts";
 import { damagedFilesAdvice, salvageAdvice } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { pollTerms } from "./term-poll.ts";
@@ -59,26 +63,26 @@ const REPAIR_RETRY_BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
  * cluster may be unable to elect a leader without this member. The member must then go back to repairing its files.
  */
 const FIND_LEADER_TIMEOUT_MS = 2000;
-const FILES_RETIRED_MESSAGE =
+const EARLIER_INCARNATION_MESSAGE =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const FILES_DAMAGED_MESSAGE =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
 /** The advice for members with --auto-join, which ignore --force-new-cluster and need a recovery order. */
 const RECOVERY_ORDER_ADVICE = "run the command that the members log when they have no leader";
 
-export interface DamagedServer extends NewServer {
+export interface FileRepairContext extends MemberSetupContext {
   readonly files: ServerPaths;
-  readonly process: MemberProcess;
+  readonly process: MemberComponents;
   /** Called after each repair attempt for which the other members could not supply the data. */
   readonly onWaiting?: () => void;
 }
 
 /** Sets the files of an earlier incarnation aside, and gives the member new ones. */
-export async function replaceRetiredFiles(server: DamagedServer): Promise<void> {
+export async function replaceFilesOfEarlierIncarnation(server: FileRepairContext): Promise<void> {
   const { fs, files, id } = server;
   const lock = await takeLock(fs, files, id);
-  await rebuildFromOthers(server, { error: new RetiredFilesError(id), path: files.stateFile }).finally(() =>
-    lock.release(),
+  await rebuildFromOthers(server, { error: new EarlierIncarnationError(id), path: files.stateFile }).finally(
+    () => lock.release(),
   );
 }
 
@@ -86,7 +90,7 @@ export async function replaceRetiredFiles(server: DamagedServer): Promise<void> 
  * Repairs damaged files. Resolves to false if there is no damage. Rejects with the original corruption error if no
  * other member is known that could supply the data.
  */
-export async function rebuildIfDamaged(server: DamagedServer): Promise<boolean> {
+export async function rebuildIfDamaged(server: FileRepairContext): Promise<boolean> {
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
   if (damage === null) return false;
@@ -98,12 +102,12 @@ export async function rebuildIfDamaged(server: DamagedServer): Promise<boolean> 
     let left: StorageDamage | null = damage;
     // Do not truncate a damaged log tail in copied files. After a truncation, the member abstains until it has received
     // the lost entries again. That may never happen if all members start from copies, because none may have them.
-    const cuts = (await findUnadoptedCopy(server)) === null ? [truncateDamagedLogTail] : [];
+    const cuts = (await findUsableStateIfFilesWereCopied(server)) === null ? [truncateDamagedLogTail] : [];
     for (const repair of [repairStateFileBitFlip, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null) await rebuildFromOthers(server, left);
     const maxCopyBytes =
-      ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_DISK_FRACTION;
+      ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * FREE_DISK_SHARE_FOR_DAMAGED_FILE;
     const kept = await saveDamagedCopy(fs, files, {
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
@@ -128,9 +132,9 @@ export async function rebuildIfDamaged(server: DamagedServer): Promise<boolean> 
 }
 
 /** Retries until peers have supplied the data. Rejects with `damage.error` if no peer is known. */
-async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): Promise<void> {
+async function rebuildFromOthers(server: FileRepairContext, damage: StorageDamage): Promise<void> {
   const { fs, files, id, process } = server;
-  const isRetired = damage.error instanceof RetiredFilesError;
+  const isRetired = damage.error instanceof EarlierIncarnationError;
   const fault = isRetired ? "retired" : "damaged";
   let recoverable = await readRecoverableState(fs, files, id);
   if (!isRetired && (await rebuildFiles(fs, files, recoverable, []).catch(falseIfDiskFull))) return;
@@ -149,12 +153,12 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
     process.options.intent.kind === "manual"
       ? damagedFilesAdvice(files.stateDir, files.stateFile)
       : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(files.stateFile)}`;
-  const message = isRetired ? FILES_RETIRED_MESSAGE : `${FILES_DAMAGED_MESSAGE} ${advice}`;
+  const message = isRetired ? EARLIER_INCARNATION_MESSAGE : `${FILES_DAMAGED_MESSAGE} ${advice}`;
   let reason = "";
-  let copy = isRetired ? null : await findUnadoptedCopy(server);
+  let copy = isRetired ? null : await findUsableStateIfFilesWereCopied(server);
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
-      const unanswered = copy === null ? "" : await tryStartFromCopiedFiles(server, copy);
+      const unanswered = copy === null ? "" : await acceptCopiedFilesOrSayWhyNot(server, copy);
       if (unanswered === null) return;
       const failure = await attemptRebuild(server, recoverable, clusterId, contacts, isRetired);
       if (failure === null) return;
@@ -175,14 +179,14 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
       // An operator may have put a file back meanwhile.
       if ((await findDamage(fs, files, id)) === null) return;
       recoverable = await readRecoverableState(fs, files, id);
-      copy = await findUnadoptedCopy(server);
+      copy = await findUsableStateIfFilesWereCopied(server);
     }
   };
   await whileHoldingPort(
     { ...server, authority },
     keepTrying,
     {
-      ReadFile: readFileHandler(fs, files, clusterId, () => copy?.lastPosition ?? null),
+      ReadFile: createReadFileRpcHandler(fs, files, clusterId, () => copy?.lastPosition ?? null),
       FetchValues: fetchValuesHandler(fs, files, clusterId),
     },
     () => `has ${fault} files, and waits for the other members: ${reason}`,
@@ -191,7 +195,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): 
 
 /** Tries once to rebuild from peers or to rejoin. Resolves to null on success, or else to what the member waits for. */
 async function attemptRebuild(
-  server: DamagedServer,
+  server: FileRepairContext,
   recoverable: RecoverableState,
   clusterId: string,
   contacts: readonly string[],
@@ -206,15 +210,16 @@ async function attemptRebuild(
   const others = members.filter((member) => member.id !== id).map((member) => addresses.dialAddress(member));
   using connections = new DisposableStack();
   const sources = (others.length > 0 ? others : contacts).map(
-    (at) => connections.use(remoteFileSource(authenticator.privilegedDialer, at, clusterId)).source,
+    (at) => connections.use(remoteFileChunkReader(authenticator.privilegedDialer, at, clusterId)).source,
   );
   try {
     if (!isRetired && (await rebuildFiles(fs, files, recoverable, sources).catch(falseIfDiskFull)))
       return null;
     if (latest === undefined) return "no other member is running with intact files";
     const voters = members.filter(({ voter }) => voter);
-    if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(server, latest);
-    const hasIntactPeer = voters.length <= 2 && running.some((other) => hasAllCommittedEntries(id, other));
+    if (voters.length === 1 && voters[0]?.id === id) return adviceForDamagedSoleVoter(server, latest);
+    const hasIntactPeer =
+      voters.length <= 2 && running.some((other) => peerHasAllCommittedEntries(id, other));
     if (
       !isRetired &&
       hasIntactPeer &&
@@ -243,12 +248,12 @@ async function attemptRebuild(
 }
 
 /** Tries once to start from copied files. Resolves to null on success, or else to what the member waits for. */
-async function tryStartFromCopiedFiles(
-  server: DamagedServer,
-  copy: RecoveryCandidate,
+async function acceptCopiedFilesOrSayWhyNot(
+  server: FileRepairContext,
+  copy: RecoverableFileSet,
 ): Promise<string | null> {
-  const poll = await pollTerms(server, copy.state.identity.clusterId, copy.configuration);
-  if (await adoptCopy(server, copy, poll)) return null;
+  const poll = await pollTerms(server, copy.stateFileContent.identity.clusterId, copy.configuration);
+  if (await tryAcceptCopiedFiles(server, copy, poll)) return null;
   const silent = poll.unreachableVoters.map(
     (member) => `server ${member.id} does not respond at ${server.addresses.dialAddress(member)}`,
   );
@@ -260,7 +265,7 @@ async function tryStartFromCopiedFiles(
  * usable.
  */
 async function tryReplaceLostStateFile(
-  server: DamagedServer,
+  server: FileRepairContext,
   { state, configuration }: RecoverableState,
   clusterId: string,
 ): Promise<boolean> {
@@ -279,12 +284,12 @@ async function tryReplaceLostStateFile(
  * Returns whether `other` must have every committed entry. That holds if it is the only voter besides `id` and is not
  * abstaining, because every majority then includes it.
  */
-function hasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean {
+function peerHasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean {
   const voters = other.members.filter((member) => member.voter && member.id !== id);
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
 }
 
-function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): string {
+function adviceForDamagedSoleVoter({ process }: FileRepairContext, learner: ServerStatus): string {
   const byFlags =
     "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
   return (
@@ -299,12 +304,12 @@ function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): str
  * if the configuration lists only this member.
  */
 async function knownPeerAddresses(
-  server: DamagedServer,
+  server: FileRepairContext,
   configuration: Configuration,
 ): Promise<readonly string[]> {
   const { fs, stateDirectory, id, addresses, process } = server;
-  const isKnown = memberOf(configuration, id) !== null;
-  const neighbours = (await listServers(fs, stateDirectory)).map((each) => ({
+  const isKnown = findMemberById(configuration, id) !== null;
+  const neighbours = (await listServerIdsOnDisk(fs, stateDirectory)).map((each) => ({
     id: each,
     address: "",
     voter: true,

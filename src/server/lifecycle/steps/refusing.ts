@@ -11,21 +11,21 @@ import { LeftOutOfForcedClusterError, unusableFileError } from "../../../engine/
 import { DIVERGED_MARKER_FILE, serverPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { DuplicateMemberError } from "../../membership/own-address.ts";
-import type { MemberProcess } from "../../options.ts";
+import type { MemberComponents } from "../../options.ts";
 import { ForcedStartMarker } from "../facts/force-mark.ts";
 import type { StateLocation } from "../facts/own-files.ts";
 import { readTextOrEmpty } from "../facts/read-local.ts";
-import type { Facts, OwnFiles } from "../model/facts.ts";
-import { type ManualIntent, EXISTING_FILES_ONLY_INTENT } from "../model/intent.ts";
-import type { RefuseStep } from "../model/step.ts";
+import type { StartupFacts, OwnFiles } from "../model/facts.ts";
+import { type ManualMembershipIntent, EXISTING_FILES_ONLY_INTENT } from "../model/intent.ts";
+import type { StartupRefusalStep } from "../model/step.ts";
 import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
 import { conflictingClusterError } from "./marking.ts";
-import type { NewServer } from "./new-server.ts";
+import type { MemberSetupContext } from "./new-server.ts";
 
 export async function refuseStart(
-  server: NewServer & MemberProcess,
-  { why, listedId = 0 }: RefuseStep,
-  facts: Facts,
+  server: MemberSetupContext & MemberComponents,
+  { why, listedId = 0 }: StartupRefusalStep,
+  facts: StartupFacts,
 ): Promise<never> {
   const { fs, stateDirectory, id, options } = server;
   const { intent, survey } = facts;
@@ -88,8 +88,8 @@ export class MemberIdMismatchError extends Error {}
  */
 export async function checkFlagsAgainstFiles(
   { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
-  { creationMethod, forceNewCluster }: ManualIntent,
-  { id, clusterId, formerClusters, previousForceOutcome }: OwnFiles,
+  { creationMethod, forceNewCluster }: ManualMembershipIntent,
+  { id, clusterId, formerClusters, lastForceNewClusterOutcome }: OwnFiles,
 ): Promise<void> {
   const files = serverPaths(stateDirectory, id);
   const mark = new ForcedStartMarker(fs, stateDirectory, id);
@@ -107,10 +107,10 @@ export async function checkFlagsAgainstFiles(
     }
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
   }
-  if (forceNewCluster !== null && previousForceOutcome === "done") mark.warnFlagIgnored(log);
+  if (forceNewCluster !== null && lastForceNewClusterOutcome === "done") mark.warnFlagIgnored(log);
   // If an earlier --force-new-cluster was refused and this start omits the flag, clear the record of that refusal.
   // Opening the files clears the record too, but a member with damaged files may never get that far.
-  if (forceNewCluster === null && previousForceOutcome === "refused" && fs.exists(files.lockFile)) {
+  if (forceNewCluster === null && lastForceNewClusterOutcome === "refused" && fs.exists(files.lockFile)) {
     const lock = await takeLock(fs, files, id);
     await mark.clear().finally(() => lock.release());
   }

@@ -21,19 +21,19 @@
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
 import {
-  reportedVersion,
+  clusterVersionOrDefault,
   programTooOldError,
   MIN_VERSION_FOR_INCARNATIONS,
 } from "../../../engine/kv/cluster-version.ts";
-import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import { findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateAfterRejoin } from "../../../engine/raft/hard-state.ts";
-import type { ServerState } from "../../../engine/storage/state-file.ts";
+import type { StateFileContent } from "../../../engine/storage/state-file.ts";
 import { clusterWideIdentityFields } from "../../../engine/storage/storage.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
-import { probe, callMemberOnce } from "../../../net/probe.ts";
-import { fetchAndSaveUsers } from "./first-users.ts";
-import { whileHoldingPort, type NewServer, checkDiskIsWritable } from "./new-server.ts";
+import { probeMember, callMemberOnce } from "../../../net/probe.ts";
+import { copyUsersFromPeer } from "./first-users.ts";
+import { whileHoldingPort, type MemberSetupContext, checkDiskIsWritable } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
@@ -45,12 +45,12 @@ import { NoFilesError } from "../../../engine/storage/refusal.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
-const ANSWER_TIMEOUT_MS = 5000;
+const PEER_ANSWER_TIMEOUT_MS = 5000;
 /** How long a rejoining member searches for the leader. This is long enough for a running majority to elect one. */
 const FIND_LEADER_TIMEOUT_MS = 10_000;
 const FIND_LEADER_RETRY_MS = 100;
 
-type RejoinedServerState = Pick<ServerState, "identity" | "hardState">;
+type RejoinedServerState = Pick<StateFileContent, "identity" | "hardState">;
 
 /** A voter that has responded. */
 interface RespondingVoter extends ServerStatus {
@@ -74,7 +74,7 @@ export interface ClusterToRejoin {
  * voters, no majority commits its new incarnation, the member is running elsewhere,
  * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
-export async function rejoin(server: NewServer, cluster: ClusterToRejoin): Promise<void> {
+export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoin): Promise<void> {
   if (!joinsAsLearner(server, cluster.members)) checkVoterCount(server.id, cluster.members.length);
   const { fs, stateDirectory, id } = server;
   const create = async (): Promise<void> => {
@@ -99,7 +99,7 @@ export async function rejoin(server: NewServer, cluster: ClusterToRejoin): Promi
  * listening on the server's port. Rejects with the same errors as `rejoin`.
  */
 export async function planRejoin(
-  server: NewServer,
+  server: MemberSetupContext,
   cluster: ClusterToRejoin,
   findLeaderMs: number = FIND_LEADER_TIMEOUT_MS,
 ): Promise<RejoinedServerState> {
@@ -109,8 +109,8 @@ export async function planRejoin(
   } = server;
   if (!joinsAsLearner(server, cluster.members)) checkVoterCount(id, cluster.members.length);
   for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, FIND_LEADER_RETRY_MS)) {
-    const { voters, absent } = await askVoters(server, cluster);
-    const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
+    const { voters, absent } = await askOtherVotersForStatus(server, cluster);
+    const version = Math.max(...voters.map((status) => clusterVersionOrDefault(status.clusterVersion)));
     const unsupported = programTooOldError(version);
     if (unsupported !== null) throw cannotRejoinError(id, unsupported.message);
     if (voters.length > 0 && version < MIN_VERSION_FOR_INCARNATIONS) {
@@ -138,13 +138,19 @@ export async function planRejoin(
  * Asks the other voters for their status. Resolves to their answers in `voters`, and an error message for each missing
  * voter in `absent`.
  */
-async function askVoters(
-  { id, addresses, authenticator }: NewServer,
+async function askOtherVotersForStatus(
+  { id, addresses, authenticator }: MemberSetupContext,
   { clusterId, members }: ClusterToRejoin,
 ): Promise<{ readonly voters: readonly RespondingVoter[]; readonly absent: readonly string[] }> {
   const ask = async (member: Member): Promise<RespondingVoter | string> => {
     const address = addresses.dialAddress(member);
-    const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
+    const found = await probeMember(
+      authenticator.dialer,
+      address,
+      member.id,
+      clusterId,
+      PEER_ANSWER_TIMEOUT_MS,
+    );
     if (found.kind === "answered") return { ...found.status, address };
     if (found.kind === "silent") return `server ${member.id} does not respond at ${address}`;
     return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
@@ -154,7 +160,7 @@ async function askVoters(
   const voters = answers.filter((answer) => typeof answer !== "string");
   // Check that this member is not already running at its listed address. Binding the local port does not rule that out
   // if the address belongs to another machine.
-  const listed = memberOf(voters[0]?.members ?? [], id);
+  const listed = findMemberById(voters[0]?.members ?? [], id);
   const original = listed === null ? "" : await ask(listed);
   if (typeof original !== "string") throw new DuplicateMemberError(id, original.address);
   return { voters, absent: answers.filter((answer) => typeof answer === "string") };
@@ -162,7 +168,7 @@ async function askVoters(
 
 /** Asks the leader to commit a new incarnation. Resolves to the new state, or to the reason for a refusal. */
 async function requestNewIncarnation(
-  server: NewServer,
+  server: MemberSetupContext,
   leader: RespondingVoter,
 ): Promise<RejoinedServerState | string> {
   const { id, authenticator } = server;
@@ -170,14 +176,14 @@ async function requestNewIncarnation(
   if (!joinsAsLearner(server, leader.members)) checkVotersAllowRejoin(id, leader.members, leader.members);
   await checkDiskIsWritable(server);
   await fetchSecret(server, address);
-  await fetchAndSaveUsers(server, clusterId, address);
+  await copyUsersFromPeer(server, clusterId, address);
   try {
     const { index, term, members } = await callMemberOnce(
       authenticator.privilegedDialer,
       address,
       "Reincarnate",
       { clusterId, id },
-      ANSWER_TIMEOUT_MS,
+      PEER_ANSWER_TIMEOUT_MS,
     );
     const identity = {
       clusterId,
@@ -196,7 +202,7 @@ async function requestNewIncarnation(
 
 /** Plans a rejoin at a cluster version without incarnations (legacy/rejoin-by-term.ts). */
 async function planLegacyRejoin(
-  server: NewServer,
+  server: MemberSetupContext,
   { clusterId, members: named }: ClusterToRejoin,
   voters: readonly RespondingVoter[],
 ): Promise<RejoinedServerState> {
@@ -204,10 +210,13 @@ async function planLegacyRejoin(
   const plan = legacyRejoinState(id, voters);
   if (typeof plan === "string") throw cannotRejoinError(id, plan);
   const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
-  const members = latest.members.map((member) => ({ ...member, address: addresses.storedAddress(member) }));
+  const members = latest.members.map((member) => ({
+    ...member,
+    address: addresses.addressToStoreInRaftConfig(member),
+  }));
   checkVotersAllowRejoin(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
-  await fetchAndSaveUsers(server, clusterId, latest.address);
+  await copyUsersFromPeer(server, clusterId, latest.address);
   // This member rejoins with a term above the leader's, which would depose the leader and stop writes for an election
   // timeout. To avoid that pause, first move the cluster to the higher term with a leadership transfer.
   const [leader, successor] = [true, false].map((leads) =>
@@ -219,7 +228,7 @@ async function planLegacyRejoin(
       leader.address,
       "TransferLeadership",
       { to: successor.id },
-      ANSWER_TIMEOUT_MS,
+      PEER_ANSWER_TIMEOUT_MS,
     ).catch(nullIfRaftKvError);
   const { hardState, membersFrom } = plan;
   const since = membersFrom === 0 ? {} : { membersFrom };
@@ -233,8 +242,8 @@ async function planLegacyRejoin(
  * Returns whether this server is a learner with --auto-join. Such a learner uses the rejoin protocol even for its first
  * start. A rejoin normally needs a cluster of at least three voters. A learner is exempt, because it never counts toward a majority.
  */
-function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
-  return options?.intent.kind === "automatic" && memberOf(members, id)?.voter !== true;
+function joinsAsLearner({ id, options }: MemberSetupContext, members: Configuration): boolean {
+  return options?.intent.kind === "automatic" && findMemberById(members, id)?.voter !== true;
 }
 
 /**
@@ -245,10 +254,10 @@ function joinsAsLearner({ id, options }: NewServer, members: Configuration): boo
  */
 function checkVotersAllowRejoin(id: MemberId, configuration: Configuration, named: Configuration): void {
   const voters = configuration.filter(({ voter }) => voter);
-  const missing = voters.find((voter) => memberOf(named, voter.id) === null);
+  const missing = voters.find((voter) => findMemberById(named, voter.id) === null);
   if (missing !== undefined)
     throw cannotRejoinError(id, `server ${missing.id} is a voter, too: add it to --peers`);
-  if (memberOf(configuration, id) === null) {
+  if (findMemberById(configuration, id) === null) {
     throw cannotRejoinError(
       id,
       `it is not a member: start it with --join, then add it (raftkv member add ${id})`,

@@ -13,13 +13,13 @@ import type { RestoreArgs } from "../../../../proto/raft.ts";
 
 const CHUNK_BYTES = 256 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
-const RECEIVER_POLL_MS = 2000;
+const BACKUP_OFFER_INTERVAL_MS = 2000;
 /** The pause after a transfer. It is long because reading the backup may be expensive. */
 const RESEND_DELAY_MS = 15_000;
 
-export interface RestoreSender {
+export interface BackupUploadOptions {
   /** The peer address of the member that restores the backup, which is the one with ordinal 0. */
-  readonly address: string;
+  readonly receiverAddress: string;
   readonly dialer: Dialer;
   /**
    * The recovery order that this backup is for. The receiver checks it, so that a sender left over from an earlier
@@ -33,11 +33,11 @@ export interface RestoreSender {
 }
 
 /** Polls the restoring member, and sends the backup whenever that member expects it. Resolves when `stop` is aborted. */
-export async function sendBackupWhenRequested(sender: RestoreSender, stop: AbortSignal): Promise<void> {
-  const { address, dialer, order, log } = sender;
+export async function sendBackupWhenRequested(sender: BackupUploadOptions, stop: AbortSignal): Promise<void> {
+  const { receiverAddress, dialer, order, log } = sender;
   let lastReason = "";
   while (!stop.aborted) {
-    const client = new RpcClient("KeyValueStore", address, dialer);
+    const client = new RpcClient("KeyValueStore", receiverAddress, dialer);
     const transferId = sender.newTransferId();
     const send = (part: Partial<RestoreArgs>): Promise<unknown> =>
       client.call("Restore", { order, transferId, ...part }, CALL_TIMEOUT_MS);
@@ -52,7 +52,7 @@ export async function sendBackupWhenRequested(sender: RestoreSender, stop: Abort
         offset += data.length;
       }
       await send({ offset, isComplete: true });
-      log.info("sent the backup", { address, bytes: offset });
+      log.info("sent the backup", { address: receiverAddress, bytes: offset });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       const reason = describeError(error);
@@ -62,7 +62,7 @@ export async function sendBackupWhenRequested(sender: RestoreSender, stop: Abort
     } finally {
       client.close();
     }
-    await pause(dialer.network.clock, isWanted ? RESEND_DELAY_MS : RECEIVER_POLL_MS);
+    await pause(dialer.network.clock, isWanted ? RESEND_DELAY_MS : BACKUP_OFFER_INTERVAL_MS);
   }
 }
 
@@ -79,7 +79,7 @@ async function* inChunks(parts: AsyncIterable<Uint8Array>): AsyncGenerator<Buffe
  * Receives a backup into a file in the state directory. The file needs no fsync, because the backup is sent again after
  * a restart.
  */
-export class RestoreReceiver {
+export class BackupUploadReceiver {
   readonly backupPath: string;
   readonly #fs: FileSystem;
   /** The recovery order whose backup is expected; "" if there is none. */
@@ -97,7 +97,7 @@ export class RestoreReceiver {
   }
 
   /** From now on, accepts only a backup for the recovery order `order`. Deletes a backup received for any other order. */
-  expectBackupFor(order: string): Promise<void> {
+  expectBackupForRecoveryOrder(order: string): Promise<void> {
     return this.#enqueue(async () => {
       if (order !== this.#expectedRecoveryOrder) this.#transfer = null;
       this.#expectedRecoveryOrder = order;
@@ -110,8 +110,8 @@ export class RestoreReceiver {
    * Keeps a received backup only if it is for the recovery order `order`. Otherwise deletes it, and accepts no further
    * transfer.
    */
-  discardBackupUnlessFor(order: string): Promise<void> {
-    return this.expectBackupFor(order === this.#expectedRecoveryOrder ? order : "");
+  discardUnlessForRecoveryOrder(order: string): Promise<void> {
+    return this.expectBackupForRecoveryOrder(order === this.#expectedRecoveryOrder ? order : "");
   }
 
   /** Stores one chunk of the backup. Rejects with RaftKvError if it is unexpected or out of sequence. */

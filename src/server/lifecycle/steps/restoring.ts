@@ -12,14 +12,14 @@ import { closeOnError } from "../../../engine/storage/fs/file-system.ts";
 import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { systemClock } from "../../system.ts";
 import { createImportProgressLogger } from "./import-progress.ts";
-import type { NewServer } from "./new-server.ts";
+import type { MemberSetupContext } from "./new-server.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
 const PROGRESS_LOG_INTERVAL_MS = 2000;
 
 /** Opens a backup: an archive, or the path of a snapshot. Rejects like `openSnapshotSource` and `openArchiveSource`. */
 export async function openBackup(
-  { fs, id, stateDirectory }: Pick<NewServer, "fs" | "id" | "stateDirectory">,
+  { fs, id, stateDirectory }: Pick<MemberSetupContext, "fs" | "id" | "stateDirectory">,
   source: ArchiveSource | string,
   bump: number,
   stop: AbortSignal,
@@ -57,8 +57,8 @@ export async function openBackup(
   };
 }
 
-export function logRestored(
-  { id, journal }: NewServer,
+export function reportRestoredBackup(
+  { id, journal }: MemberSetupContext,
   path: string,
   { state, archived }: RestoreSource,
   bump: number,
@@ -83,7 +83,7 @@ export function logRestored(
  * the text of that peer's bootstrap settings.
  */
 export function restorePointMismatchAdvice(backup: RestoreSource | null, peers: string): string {
-  if (backup === null || backup.archived === null || peers.includes(backup.stateIdentity)) return "";
+  if (backup === null || backup.archived === null || peers.includes(backup.restoredStateId)) return "";
   const why = "An archive that still grows, or a relative time, gives each member another state";
-  return `. This server has ${backup.stateIdentity}. ${why}: start all of them with --at ${backup.archived.revision}`;
+  return `. This server has ${backup.restoredStateId}. ${why}: start all of them with --at ${backup.archived.revision}`;
 }

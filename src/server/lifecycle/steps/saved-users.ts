@@ -3,24 +3,24 @@
  * from the snapshot and the log. If neither source is certainly up to date, the member does not start, because it might
  * serve clients that should have to log in.
  */
-import { checkPeer } from "../../../api/peer/peer-check.ts";
+import { askIfAcceptedAsPeerWithAuth } from "../../../api/peer/peer-check.ts";
 import { successfulAnswers, askAll } from "../../../base/ask-all.ts";
 import { isCorruptionError, nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import type { RecoveredStorage } from "../../../engine/storage/storage.ts";
 import { loadLatestUsers, loadSavedUsers, saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
-import type { MemberProcess } from "../../options.ts";
-import { decodeUsers } from "./first-users.ts";
+import type { MemberComponents } from "../../options.ts";
+import { decodeAuthState } from "./first-users.ts";
 import { latestConfiguration } from "../../../engine/storage/recovery/server-recovery.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import type { Entry } from "../../../engine/raft/entry.ts";
 import type { RecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
-import type { NewServer } from "./new-server.ts";
+import type { MemberSetupContext } from "./new-server.ts";
 
 /** Resolves to the users at startup, and rewrites a damaged users file. Rejects with RaftKvError if that is not safe. */
 export async function loadStartupAuthState(
-  server: MemberProcess,
+  server: MemberComponents,
   fs: FileSystem,
   recovered: RecoveredStorage,
 ): Promise<AuthState> {
@@ -36,7 +36,7 @@ export async function loadStartupAuthState(
     return await read();
   } catch (error) {
     if (!isCorruptionError(error)) throw error;
-    const auth = (await fetchUsersFromPeers(server, recovered)) ?? snapshotUsersIfSafe(recovered);
+    const auth = (await fetchUsersFromPeers(server, recovered)) ?? authStateFromSnapshotIfSafe(recovered);
     if (auth === null) throw error;
     await saveUsers(fs, stateDirectory, identity, auth);
     const why = `${usersPath(stateDirectory, identity.serverId)} is written anew, because a users file was damaged`;
@@ -47,15 +47,19 @@ export async function loadStartupAuthState(
 
 /** Fetches the latest users from the other members. Resolves to null if none returns them. */
 async function fetchUsersFromPeers(
-  { authenticator, addresses }: MemberProcess,
+  { authenticator, addresses }: MemberComponents,
   recovered: RecoveredStorage,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.dialAddress(member)));
+  const checks = await askAll(others, (member) =>
+    askIfAcceptedAsPeerWithAuth(authenticator, addresses.dialAddress(member)),
+  );
   const states = checks.flatMap(({ member, answer }) => {
     if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
     // If authentication is disabled, it is safe to start without users. Applying the log restores them.
-    return answer.authEnabled ? decodeUsers(answer.users, addresses.dialAddress(member)) : new AuthState();
+    return answer.authEnabled
+      ? decodeAuthState(answer.users, addresses.dialAddress(member))
+      : new AuthState();
   });
   return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
 }
@@ -64,11 +68,16 @@ async function fetchUsersFromPeers(
  * Returns the users in the snapshot, or null if it is unsafe to start with them. It is safe only if every change to
  * users since the snapshot is applied by the log replay, which runs before the ports open.
  */
-function snapshotUsersIfSafe({ hardState, snapshot, log, committed }: RecoveredStorage): AuthState | null {
+function authStateFromSnapshotIfSafe({
+  hardState,
+  snapshot,
+  log,
+  committed,
+}: RecoveredStorage): AuthState | null {
   const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
   const isUncertain =
     hardState.abstainsUntil !== null ||
-    log.entries.some((entry) => entry.index > replayed && changesUsers(entry));
+    log.entries.some((entry) => entry.index > replayed && isAuthCommandEntry(entry));
   return isUncertain ? null : (snapshot?.state.auth ?? new AuthState());
 }
 
@@ -77,7 +86,7 @@ function snapshotUsersIfSafe({ hardState, snapshot, log, committed }: RecoveredS
  * calls only from other members.
  */
 export async function mayHaveAuthEnabled(
-  { fs, stateDirectory, authenticator }: NewServer,
+  { fs, stateDirectory, authenticator }: MemberSetupContext,
   { clusterId, logFragments, isAuthEnabledInSnapshot }: RecoverableState,
   contacts: readonly string[],
 ): Promise<boolean> {
@@ -85,14 +94,14 @@ export async function mayHaveAuthEnabled(
   if (saved === null || saved.isEnabled) return true;
   // The users file may be missing, so check the snapshot and the log for users too.
   if (
-    saved.isInitial &&
-    (isAuthEnabledInSnapshot || logFragments.some(({ entries }) => entries.values().some(changesUsers)))
+    saved.hasNeverChanged &&
+    (isAuthEnabledInSnapshot || logFragments.some(({ entries }) => entries.values().some(isAuthCommandEntry)))
   )
     return true;
-  const checks = await askAll(contacts, (address) => checkPeer(authenticator, address));
+  const checks = await askAll(contacts, (address) => askIfAcceptedAsPeerWithAuth(authenticator, address));
   return successfulAnswers(checks).some(({ authEnabled }) => authEnabled);
 }
 
-function changesUsers({ payload }: Entry): boolean {
+function isAuthCommandEntry({ payload }: Entry): boolean {
   return payload.kind === "command" && decodeCommand(payload.command).kind === "auth";
 }

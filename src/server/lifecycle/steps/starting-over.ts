@@ -13,11 +13,11 @@ import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts"
 import { isSegmentFile, serverPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { probeAll } from "../../../net/probe.ts";
-import { freeBytesIfDirectoryDeleted, freeDiskBytes } from "../../disk-sizes.ts";
+import { bytesFreeIfDirectoryDeleted, freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberFiles } from "../../files.ts";
-import type { MemberProcess } from "../../options.ts";
+import type { MemberComponents } from "../../options.ts";
 import { whileHoldingPort } from "./new-server.ts";
-import { waitUntilDiscardNeeded, type FullDiskFollower } from "./outgrown-disk.ts";
+import { waitUntilFilesMustBeDiscarded, type FullDiskRecoveryDependencies } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
 import { verifyLeaderCheckpoint } from "../../set-aside-keeper.ts";
 import {
@@ -35,7 +35,7 @@ const NO_SPACE_MESSAGE = "the leader's snapshot does not fit beside the files of
  * aborted.
  */
 export async function rejoinIfSnapshotCannotFit(
-  process: MemberProcess,
+  process: MemberComponents,
   member: MemberFiles,
   node: Node,
   stop: AbortSignal,
@@ -44,7 +44,7 @@ export async function rejoinIfSnapshotCannotFit(
   const { options, log, system } = process;
   const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
   const verifiedSegments = new Set<string>();
-  const follower: FullDiskFollower = {
+  const follower: FullDiskRecoveryDependencies = {
     verifyLeaderCheckpoint: async () =>
       (await verifyLeaderCheckpoint(process, member, node, verifiedSegments).catch(nullIfRaftKvError)) ===
       true,
@@ -54,15 +54,15 @@ export async function rejoinIfSnapshotCannotFit(
     appliedIndex: () => node.appliedIndex,
     voterCount: () => voters().length,
     freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
-    freeBytesAfterDiscard: () =>
-      freeBytesIfDirectoryDeleted(system, serverPaths(options.stateDirectory, options.id).directory),
+    bytesFreeIfFilesDiscarded: () =>
+      bytesFreeIfDirectoryDeleted(system, serverPaths(options.stateDirectory, options.id).directory),
     askOtherVoters: () => {
       const others = voters().filter(({ id }) => id !== options.id);
       return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
     },
-    onDiscardBlocked: (reason) => log.error(`${NO_SPACE_MESSAGE}, and it keeps them`, { reason }),
+    onCannotDiscardFiles: (reason) => log.error(`${NO_SPACE_MESSAGE}, and it keeps them`, { reason }),
   };
-  if (!(await waitUntilDiscardNeeded(follower, stop))) return;
+  if (!(await waitUntilFilesMustBeDiscarded(follower, stop))) return;
   const members = voters();
   const outcome = await halt()
     .then(() => discardFilesAndRejoin(process, member, members))
@@ -74,7 +74,7 @@ export async function rejoinIfSnapshotCannotFit(
 }
 
 async function discardFilesAndRejoin(
-  process: MemberProcess,
+  process: MemberComponents,
   { fs: plainFs, identity: { clusterId, formerClusters } }: MemberFiles,
   members: Configuration,
 ): Promise<void> {

@@ -23,20 +23,20 @@ import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Term, MemberId } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { LOG_ORIGIN, type LogPosition } from "../../../engine/raft/snapshot-position.ts";
-import type { NewServer } from "./new-server.ts";
+import type { MemberSetupContext } from "./new-server.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { type SurveyAnswer, surveyPeers } from "../facts/survey.ts";
 import { peersWithData } from "../model/facts.ts";
 import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 
-const ANSWER_TIMEOUT_MS = 2000;
+const PEER_ANSWER_TIMEOUT_MS = 2000;
 /**
  * The minimum uptime for a voter to count towards a running majority. If it has only just started, the unreachable
  * voters may be starting too, and are worth waiting for.
  */
-const MIN_VOTER_UPTIME_MS = 1000;
+const MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS = 1000;
 
-export interface TermPoll {
+export interface TermPollResult {
   /** The other voters that have not answered. */
   readonly unreachableVoters: Configuration;
   readonly hasLeader: boolean;
@@ -47,10 +47,10 @@ export interface TermPoll {
    */
   readonly highestLogPosition: LogPosition | null;
   /** The highest log position among the responding voters; null unless the running voters and this member form a majority. */
-  readonly highestPositionIfMajority: LogPosition | null;
+  readonly highestPositionIfMajorityIsUp: LogPosition | null;
 }
 
-interface VoterPollAnswer extends Pick<TermPoll, "highestLogPosition"> {
+interface VoterPollAnswer extends Pick<TermPollResult, "highestLogPosition"> {
   readonly term: Term;
   /** The voter's status; null if the voter is not serving yet. */
   readonly status: ServerStatus | null;
@@ -58,11 +58,11 @@ interface VoterPollAnswer extends Pick<TermPoll, "highestLogPosition"> {
 
 /** Collects the terms and log positions of the voters in `configuration`, and of any further voters that their answers list. */
 export async function pollTerms(
-  server: NewServer,
+  server: MemberSetupContext,
   clusterId: string,
   configuration: Configuration,
-): Promise<TermPoll> {
-  const query = { members: configuration, clusterId, ownId: server.id, timeoutMs: ANSWER_TIMEOUT_MS };
+): Promise<TermPollResult> {
+  const query = { members: configuration, clusterId, ownId: server.id, timeoutMs: PEER_ANSWER_TIMEOUT_MS };
   const peers = await surveyPeers(server, { ...query, detailLevel: "votes" });
   const listed = peersWithData(peers).flatMap((peer) => (peer.clusterId === clusterId ? peer.members : []));
   const others = [...listed, ...configuration].filter(({ id, voter }) => voter && id !== server.id);
@@ -72,14 +72,14 @@ export async function pollTerms(
   const bounds = answers.flatMap(({ highestLogPosition }) => highestLogPosition ?? []);
   const latest = bounds.reduce(laterPosition, LOG_ORIGIN);
   const voting = answers.filter(
-    ({ status, highestLogPosition }) => isEstablishedVoter(status) && highestLogPosition !== null,
+    ({ status, highestLogPosition }) => countsTowardRunningMajority(status) && highestLogPosition !== null,
   );
   return {
     unreachableVoters: absent.toSorted((a, b) => a.id - b.id),
     hasLeader: answers.some(({ status }) => status?.role === "leader"),
     highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
     highestLogPosition: bounds.length === voters.length ? latest : null,
-    highestPositionIfMajority: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
+    highestPositionIfMajorityIsUp: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
   };
 }
 
@@ -103,6 +103,8 @@ function findVoterAnswer(
   return { term: currentTerm, status, highestLogPosition: last && laterPosition(last, lost ?? LOG_ORIGIN) };
 }
 
-function isEstablishedVoter(status: ServerStatus | null): boolean {
-  return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= MIN_VOTER_UPTIME_MS;
+function countsTowardRunningMajority(status: ServerStatus | null): boolean {
+  return (
+    status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS
+  );
 }

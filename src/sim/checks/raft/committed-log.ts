@@ -26,7 +26,7 @@ export class CommittedLog {
   }
 
   /** Returns the entries that were committed before any server committed in `term` or later. */
-  entriesCommittedBefore(term: Term): readonly Entry[] {
+  entriesCommittedBeforeTerm(term: Term): readonly Entry[] {
     const end = this.#commitTerms.findIndex((committedIn) => committedIn >= term);
     return end < 0 ? this.#entries : this.#entries.slice(0, end);
   }

@@ -1,4 +1,4 @@
-import { votersOf, memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import { votersOf, findMemberById, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
@@ -14,14 +14,14 @@ const NO_CONFIGURATION: IndexedConfiguration = { index: 0, configuration: [] };
 /** The configurations in the log of one server. */
 interface ServerConfigurations {
   /** The configuration that the server was created with. Log entries up to `initial.index` do not override it. */
-  readonly initial: IndexedConfiguration;
+  readonly configurationAtCreation: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
   configurationsInLog: IndexedConfiguration[];
   /** The position of the last log entry that `scanNewEntries` has read. */
   lastScannedPosition: LogPosition;
   firstLogIndex: LogIndex;
   /** Caches the result of `latestConfigurationOf`, which is needed after every event of a leader. `scanNewEntries` resets it to null. */
-  cachedLatest: IndexedConfiguration | null;
+  cachedLatestConfiguration: IndexedConfiguration | null;
 }
 
 /**
@@ -49,7 +49,7 @@ export class ConfigurationTracker {
   }
 
   /** Returns the configuration as of a committed entry. */
-  committedAt(index: LogIndex): Configuration {
+  committedConfigurationAt(index: LogIndex): Configuration {
     return this.#committedConfigurations.findLast((placed) => placed.index <= index)?.configuration ?? [];
   }
 
@@ -63,11 +63,11 @@ export class ConfigurationTracker {
   /** Starts tracking the log of server `id`. `initial` is the configuration with which its files were created. */
   onServerStarted(id: MemberId, initial: IndexedConfiguration): void {
     this.#configurationsByServer.set(id, {
-      initial,
+      configurationAtCreation: initial,
       configurationsInLog: [],
       lastScannedPosition: { index: 0, term: 0 },
       firstLogIndex: 1,
-      cachedLatest: null,
+      cachedLatestConfiguration: null,
     });
   }
 
@@ -82,7 +82,7 @@ export class ConfigurationTracker {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return;
     view.firstLogIndex = firstLogIndex;
-    view.cachedLatest = null;
+    view.cachedLatestConfiguration = null;
     const { lastScannedPosition } = view;
     const isIntact =
       lastScannedPosition.index === 0 || node.termAt(lastScannedPosition.index) === lastScannedPosition.term;
@@ -105,18 +105,18 @@ export class ConfigurationTracker {
   latestConfigurationOf(id: MemberId): IndexedConfiguration {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return NO_CONFIGURATION;
-    return (view.cachedLatest ??= this.#latestBefore(id, Infinity));
+    return (view.cachedLatestConfiguration ??= this.#latestBefore(id, Infinity));
   }
 
   /**
    * Returns whether server `id` takes its configuration from a log entry that is not compacted yet. If the disk
    * silently lost that entry, the server would revert to an older configuration, and might elect itself.
    */
-  isConfigurationInLog(id: MemberId): boolean {
+  isLatestConfigurationStillInLog(id: MemberId): boolean {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return false;
-    const { initial, configurationsInLog, firstLogIndex } = view;
-    return [initial, ...configurationsInLog].some(({ index }) => index >= firstLogIndex);
+    const { configurationAtCreation, configurationsInLog, firstLogIndex } = view;
+    return [configurationAtCreation, ...configurationsInLog].some(({ index }) => index >= firstLogIndex);
   }
 
   /** Returns the configuration that server `id` used before its latest one. */
@@ -127,30 +127,30 @@ export class ConfigurationTracker {
   #latestBefore(id: MemberId, end: LogIndex): IndexedConfiguration {
     const view = this.#configurationsByServer.get(id);
     if (view === undefined) return NO_CONFIGURATION;
-    const { configurationsInLog, firstLogIndex, initial } = view;
-    const oldest = firstLogIndex === 1 ? initial.index + 1 : firstLogIndex;
+    const { configurationsInLog, firstLogIndex, configurationAtCreation } = view;
+    const oldest = firstLogIndex === 1 ? configurationAtCreation.index + 1 : firstLogIndex;
     const latest = configurationsInLog.findLast(({ index }) => index < end && index >= oldest);
     if (latest !== undefined) return latest;
-    if (firstLogIndex === 1) return initial;
+    if (firstLogIndex === 1) return configurationAtCreation;
     // Compacted entries are all committed, so the committed configuration applies.
-    return { index: firstLogIndex - 1, configuration: this.committedAt(firstLogIndex - 1) };
+    return { index: firstLogIndex - 1, configuration: this.committedConfigurationAt(firstLogIndex - 1) };
   }
 
   /**
    * Returns the index of the entry that added `member`, according to the log of server `id`. Returns 0 for a bootstrap
    * member.
    */
-  indexThatAddedMember(id: MemberId, member: MemberId): LogIndex {
+  indexOfEntryThatAddedMember(id: MemberId, member: MemberId): LogIndex {
     const { firstLogIndex = 1, configurationsInLog = [] } = this.#configurationsByServer.get(id) ?? {};
     const own = configurationsInLog.filter(({ index }) => index >= firstLogIndex);
     const older = this.#committedConfigurations.filter(({ index }) => index < (own[0]?.index ?? Infinity));
     const all = [...older, ...own];
-    const without = all.findLastIndex(({ configuration }) => memberOf(configuration, member) === null);
+    const without = all.findLastIndex(({ configuration }) => findMemberById(configuration, member) === null);
     return all[without + 1]?.index ?? 0;
   }
 
   /** Returns the voters of the latest configuration in the log of server `id`. */
-  votersOf(id: MemberId): readonly MemberId[] {
+  votersAccordingTo(id: MemberId): readonly MemberId[] {
     return votersOf(this.latestConfigurationOf(id).configuration);
   }
 
@@ -161,7 +161,7 @@ export class ConfigurationTracker {
       .map((server) => this.latestConfigurationOf(server))
       .filter((placed) => placed.index > index);
     return [this.committedConfiguration, ...later.map(({ configuration }) => configuration)].some(
-      (configuration) => memberOf(configuration, id) !== null,
+      (configuration) => findMemberById(configuration, id) !== null,
     );
   }
 
@@ -169,7 +169,7 @@ export class ConfigurationTracker {
    * All configurations that are in effect or may still be committed. This includes truncated ones, which a crash can
    * bring back.
    */
-  get possibleConfigurations(): readonly Configuration[] {
+  get activeOrCommittableConfigurations(): readonly Configuration[] {
     const latest = [...this.#configurationsByServer.keys()].map((id) => this.latestConfigurationOf(id));
     const truncated = this.#truncatedConfigurations.filter(({ index }) => index > this.#commitIndex);
     return [

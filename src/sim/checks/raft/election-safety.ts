@@ -15,7 +15,7 @@ import { check } from "../violation.ts";
 
 export class ElectionSafetyChecker {
   readonly #committedLog: CommittedLog;
-  readonly #configurations: ConfigurationTracker;
+  readonly #configurationTracker: ConfigurationTracker;
   readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
   readonly #leadersByTerm = new Map<Term, MemberId>();
   /** The candidate that got a vote, by "voter/term". */
@@ -31,7 +31,7 @@ export class ElectionSafetyChecker {
     diskOf: (id: MemberId) => ExpectedDisk,
   ) {
     this.#committedLog = committed;
-    this.#configurations = configurations;
+    this.#configurationTracker = configurations;
     this.#expectedDiskOf = diskOf;
   }
 
@@ -156,7 +156,7 @@ export class ElectionSafetyChecker {
       return `servers ${other} and ${id} both lead term ${term}`;
     });
     this.#leadersByTerm.set(term, id);
-    const voters = this.#configurations.votersOf(id);
+    const voters = this.#configurationTracker.votersAccordingTo(id);
     const granted = voters.filter((voter) => this.#hasVotedFor(voter, id, term));
     check("Election Safety", hasMajority(voters, new Set(granted)), () => {
       return `server ${id} leads term ${term} with the votes of [${granted.join()}] of [${voters.join()}]`;

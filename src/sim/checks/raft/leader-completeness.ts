@@ -16,7 +16,7 @@ export class LeaderCompletenessChecker {
    * They can exist if the server was paused before it counted its votes, and another leader was elected meanwhile.
    */
   onBecameLeader({ id, currentTerm, firstLogIndex }: RaftStatus, node: ObservedNode): void {
-    for (const { index, term } of this.#committedLog.entriesCommittedBefore(currentTerm)) {
+    for (const { index, term } of this.#committedLog.entriesCommittedBeforeTerm(currentTerm)) {
       check("Leader Completeness", index < firstLogIndex || node.termAt(index) === term, () => {
         return `server ${id} leads term ${currentTerm} without entry ${index} of term ${term}, which was committed`;
       });
@@ -24,7 +24,7 @@ export class LeaderCompletenessChecker {
   }
 
   /** Checks that a leader commits by counting replicas only for entries of its own term (Raft §5.4.2, rule R1). */
-  checkAfterEvent(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
+  checkLeaderCommitsOnlyOwnTerm(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
     const { id, role, currentTerm, commitIndex } = after;
     const leads = role === "leader" && before.role === "leader" && before.currentTerm === currentTerm;
     if (!leads || commitIndex === before.commitIndex) return;

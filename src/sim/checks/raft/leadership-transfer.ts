@@ -35,10 +35,11 @@ export class LeadershipTransferChecker {
 
   /** Checks that a leader appends nothing during a leadership transfer, so that the target can catch up. */
   checkAfterEvent(before: RaftStatus, after: RaftStatus): void {
-    const transfers = before.transferTo !== null && before.transferTo === after.transferTo;
+    const transfers =
+      before.leaderTransferTarget !== null && before.leaderTransferTarget === after.leaderTransferTarget;
     const grew = after.lastLogIndex > before.lastLogIndex;
     check("Leadership transfer", !(transfers && before.currentTerm === after.currentTerm && grew), () => {
-      return `server ${after.id} transfers leadership to ${after.transferTo} and appends entry ${after.lastLogIndex}`;
+      return `server ${after.id} transfers leadership to ${after.leaderTransferTarget} and appends entry ${after.lastLogIndex}`;
     });
   }
 }

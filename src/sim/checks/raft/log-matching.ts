@@ -2,7 +2,7 @@
  * Log Matching (Raft §5.3): logs that have an entry with the same index and term are identical up to that entry. It is
  * enough to compare each entry and the term of the one before it: the rest follows by induction.
  */
-import { writesOf, type Command } from "../../../engine/kv/commands/command.ts";
+import { nativePutsOf, type Command } from "../../../engine/kv/commands/command.ts";
 import { isSameConfiguration } from "../../../engine/raft/configuration.ts";
 import type { Entry, LogIndex, Term } from "../../../engine/raft/entry.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
@@ -25,7 +25,7 @@ export class LogMatchingChecker {
       this.#entries.set(entryKey(index, term), { entry, previousTerm });
       return;
     }
-    const matches = known.previousTerm === previousTerm && isSameEntry(known.entry, entry);
+    const matches = known.previousTerm === previousTerm && haveSamePayload(known.entry, entry);
     check("Log Matching", matches, () => `two logs differ at or before entry ${index} of term ${term}`);
   }
 }
@@ -39,7 +39,7 @@ export function entryKey(index: LogIndex, term: Term): number {
 }
 
 /** Returns whether two entries have the same content, whatever their index and term. */
-export function isSameEntry({ payload: a }: Entry, { payload: b }: Entry): boolean {
+export function haveSamePayload({ payload: a }: Entry, { payload: b }: Entry): boolean {
   if (a === b) return true;
   if (a.kind === "command" && b.kind === "command") return a.command.equals(b.command);
   if (a.kind === "configuration" && b.kind === "configuration") {
@@ -49,8 +49,8 @@ export function isSameEntry({ payload: a }: Entry, { payload: b }: Entry): boole
 }
 
 export function isSameCommand(a: Command, b: Command): boolean {
-  const writes = writesOf(a);
-  const others = writesOf(b);
+  const writes = nativePutsOf(a);
+  const others = nativePutsOf(b);
   return (
     a.kind === b.kind &&
     a.request?.clientId === b.request?.clientId &&
@@ -67,7 +67,7 @@ export function isSameCommand(a: Command, b: Command): boolean {
 export function describeCommand(command: Command): string {
   const { request, routed } = command;
   return [
-    ...writesOf(command).map(({ key, value }) => `${key} = ${value}`),
+    ...nativePutsOf(command).map(({ key, value }) => `${key} = ${value}`),
     ...(request === null ? [] : [`request ${request.clientId}/${request.requestId}`]),
     ...(routed === null ? [] : [`call ${Object.values(routed).join("/")}`]),
   ].join(", ");

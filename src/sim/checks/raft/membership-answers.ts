@@ -4,9 +4,9 @@
  */
 import type { ConfigurationChangeOutcome } from "../../../engine/node/pending-proposals.ts";
 import {
-  memberOf,
+  findMemberById,
   votersOf,
-  type ChangeRefusal,
+  type MembershipChangeRefusal,
   type Configuration,
   type ConfigurationChange,
 } from "../../../engine/raft/configuration.ts";
@@ -18,7 +18,7 @@ import { describeConfiguration, type ConfigurationTracker } from "./configuratio
 import { check } from "../violation.ts";
 
 /** A simulated server that receives requests for membership changes. */
-interface MembershipChangeTarget {
+interface MembershipRequestReceiver {
   readonly id: MemberId;
   readonly node: {
     status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
@@ -30,16 +30,16 @@ interface MembershipChangeTarget {
 
 export class MembershipResponseChecker {
   readonly #committedLog: CommittedLog;
-  readonly #configurations: ConfigurationTracker;
+  readonly #configurationTracker: ConfigurationTracker;
 
   constructor(committed: CommittedLog, configurations: ConfigurationTracker) {
     this.#committedLog = committed;
-    this.#configurations = configurations;
+    this.#configurationTracker = configurations;
   }
 
   /** Requests a membership change from `server`, and checks the response. Resolves to null if the server is down. */
   async requestChange(
-    server: MembershipChangeTarget,
+    server: MembershipRequestReceiver,
     change: ConfigurationChange,
   ): Promise<ConfigurationChangeOutcome | null> {
     const { node } = server;
@@ -65,7 +65,7 @@ export class MembershipResponseChecker {
     check("Membership", index > 0 && this.#committedLog.termAt(index) === term, () => {
       return `${what}, but entry ${index} of term ${term} is not committed`;
     });
-    const configuration = this.#configurations.committedAt(index);
+    const configuration = this.#configurationTracker.committedConfigurationAt(index);
     check("Membership", isChangeApplied(change, configuration), () => {
       return `${what}, but the members are ${describeConfiguration(configuration)}`;
     });
@@ -75,8 +75,13 @@ export class MembershipResponseChecker {
    * Checks that the reason for a refusal is true of the committed configuration. Callers rely on that: AddMember treats
    * the refusal "already a voter" as success.
    */
-  #checkRefusal({ id }: ConfigurationChange, why: ChangeRefusal, commitIndex: LogIndex, what: string): void {
-    const configuration = this.#configurations.committedAt(commitIndex);
+  #checkRefusal(
+    { id }: ConfigurationChange,
+    why: MembershipChangeRefusal,
+    commitIndex: LogIndex,
+    what: string,
+  ): void {
+    const configuration = this.#configurationTracker.committedConfigurationAt(commitIndex);
     check("Membership", isRefusalJustified(why, configuration, id), () => {
       return `${what} (${why}), but the committed members are ${describeConfiguration(configuration)}`;
     });
@@ -84,13 +89,17 @@ export class MembershipResponseChecker {
 }
 
 function isChangeApplied({ kind, id }: ConfigurationChange, configuration: Configuration): boolean {
-  const member = memberOf(configuration, id);
+  const member = findMemberById(configuration, id);
   if (kind === "remove") return member === null;
   return member?.voter === (kind === "promote");
 }
 
-function isRefusalJustified(why: ChangeRefusal, configuration: Configuration, id: MemberId): boolean {
-  const member = memberOf(configuration, id);
+function isRefusalJustified(
+  why: MembershipChangeRefusal,
+  configuration: Configuration,
+  id: MemberId,
+): boolean {
+  const member = findMemberById(configuration, id);
   switch (why) {
     case "member":
       return member !== null;

@@ -1,7 +1,7 @@
 /** The rules for membership changes (dissertation chapter 4), checked after every step of a server. */
 import {
   isSameConfiguration,
-  memberOf,
+  findMemberById,
   votersOf,
   type Configuration,
 } from "../../../engine/raft/configuration.ts";
@@ -13,7 +13,7 @@ import type { TimeoutChecker } from "./timeouts.ts";
 import { check } from "../violation.ts";
 
 export class MembershipChecker {
-  readonly #configurations: ConfigurationTracker;
+  readonly #configurationTracker: ConfigurationTracker;
   readonly #expectedDiskOf: (id: MemberId) => ExpectedDisk;
   readonly #timeoutChecker: TimeoutChecker;
 
@@ -22,7 +22,7 @@ export class MembershipChecker {
     diskOf: (id: MemberId) => ExpectedDisk,
     timeouts: TimeoutChecker,
   ) {
-    this.#configurations = configurations;
+    this.#configurationTracker = configurations;
     this.#expectedDiskOf = diskOf;
     this.#timeoutChecker = timeouts;
   }
@@ -32,13 +32,13 @@ export class MembershipChecker {
     this.#checkConfiguration(status);
     this.#checkCandidate(status);
     if (before === undefined || status.role !== "leader") return;
-    if (this.#configurations.latestConfigurationOf(status.id).index > before.lastLogIndex)
+    if (this.#configurationTracker.latestConfigurationOf(status.id).index > before.lastLogIndex)
       this.#checkChange(status);
   }
 
   /** Checks that a snapshot at `index` lists the members as of that entry (rule S5). */
   checkSnapshot(id: MemberId, index: LogIndex, configuration: Configuration): void {
-    const expected = this.#configurations.committedAt(index);
+    const expected = this.#configurationTracker.committedConfigurationAt(index);
     check("Membership", isSameConfiguration(configuration, expected), () => {
       return `server ${id}: the members in snapshot ${index} are ${describeConfiguration(configuration)}, not ${describeConfiguration(expected)}`;
     });
@@ -46,7 +46,7 @@ export class MembershipChecker {
 
   /** Checks that a server uses the latest configuration in its log, committed or not (dissertation §4.1, rule M3). */
   #checkConfiguration({ id, configuration }: RaftStatus): void {
-    const latest = this.#configurations.latestConfigurationOf(id);
+    const latest = this.#configurationTracker.latestConfigurationOf(id);
     check("Membership", isSameConfiguration(configuration, latest.configuration), () => {
       return `server ${id} uses ${describeConfiguration(configuration)}; the latest in its log, at ${latest.index}, is ${describeConfiguration(latest.configuration)}`;
     });
@@ -55,8 +55,8 @@ export class MembershipChecker {
   /** Checks that a removed server campaigns only while its removal is uncommitted (dissertation §4.2.2, rule M4). */
   #checkCandidate({ id, role, commitIndex }: RaftStatus): void {
     if (role !== "preCandidate" && role !== "candidate") return;
-    const latest = this.#configurations.latestConfigurationOf(id);
-    const previous = this.#configurations.previousConfigurationOf(id);
+    const latest = this.#configurationTracker.latestConfigurationOf(id);
+    const previous = this.#configurationTracker.previousConfigurationOf(id);
     const mayCampaign =
       isVoter(latest.configuration, id) ||
       (latest.index > commitIndex && isVoter(previous.configuration, id));
@@ -67,8 +67,8 @@ export class MembershipChecker {
 
   /** Checks the configuration change that a leader has just appended. */
   #checkChange({ id, commitIndex, noopIndex }: RaftStatus): void {
-    const previous = this.#configurations.previousConfigurationOf(id);
-    const latest = this.#configurations.latestConfigurationOf(id);
+    const previous = this.#configurationTracker.previousConfigurationOf(id);
+    const latest = this.#configurationTracker.latestConfigurationOf(id);
     const [from, to] = [previous, latest].map(({ configuration }) => describeConfiguration(configuration));
     const what = `server ${id} changes ${from} to ${to}`;
     check("Membership", noopIndex !== null && commitIndex >= noopIndex, () => {
@@ -96,7 +96,7 @@ export class MembershipChecker {
 
   /** Checks that a promoted member has at least the entry that added it (rule M5). */
   #checkPromotion(leader: MemberId, id: MemberId): void {
-    const addedAt = this.#configurations.indexThatAddedMember(leader, id);
+    const addedAt = this.#configurationTracker.indexOfEntryThatAddedMember(leader, id);
     const { lastIndex } = this.#expectedDiskOf(id);
     check("Membership", lastIndex >= addedAt, () => {
       return `server ${leader} promotes server ${id}, which was added by entry ${addedAt} and has ${lastIndex} entries (M5)`;
@@ -105,7 +105,7 @@ export class MembershipChecker {
 }
 
 function isVoter(configuration: Configuration, id: MemberId): boolean {
-  return memberOf(configuration, id)?.voter === true;
+  return findMemberById(configuration, id)?.voter === true;
 }
 
 /** Returns a [before, after] pair for each member that differs. A side is null if the server is not in that configuration. */
@@ -115,6 +115,6 @@ function changedMembers(
 ): readonly (readonly [Member | null, Member | null])[] {
   const ids = [...new Set([...from, ...to].map(({ id }) => id))];
   return ids
-    .map((id) => [memberOf(from, id), memberOf(to, id)] as const)
+    .map((id) => [findMemberById(from, id), findMemberById(to, id)] as const)
     .filter(([a, b]) => !isSameConfiguration(a === null ? [] : [a], b === null ? [] : [b]));
 }

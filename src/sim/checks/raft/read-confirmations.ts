@@ -43,7 +43,7 @@ export class ReadIndexChecker {
    * the value of `sentRequestCount` when the request arrived. `hasLed` is true if the server was leader then, or is
    * now.
    */
-  checkConfirmation(
+  checkMajorityConfirmedLeadership(
     { id, configuration, currentTerm }: RaftStatus,
     sentBefore: number,
     hasLed: boolean,

@@ -1,7 +1,7 @@
 /** Checks that servers campaign, step down and answer in time. The deadlines allow for the slowest clock. */
 import { unreachable } from "../../../base/assert.ts";
 import type { PeerRequest } from "../../../engine/node/peer-message.ts";
-import { memberOf } from "../../../engine/raft/configuration.ts";
+import { findMemberById } from "../../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/status.ts";
@@ -17,7 +17,7 @@ const TIMEOUT_SLACK_US = 200_000;
 const EVENT_LOOP_SLACK_US = 1000;
 
 /** A running server, as these checks see it. */
-export interface TimeoutCheckedServer {
+export interface ServerViewForTimeoutChecks {
   readonly id: MemberId;
   /**
    * Whether snapshot chunks are queued. Queued chunks have not reached the Raft core, so they have not reset its
@@ -48,12 +48,12 @@ interface ServerTimestamps {
 
 export class TimeoutChecker {
   readonly #timeline: Timeline;
-  readonly #configurations: ConfigurationTracker;
+  readonly #configurationTracker: ConfigurationTracker;
   readonly #timestampsByServer = new Map<MemberId, ServerTimestamps>();
 
   constructor(timeline: Timeline, configurations: ConfigurationTracker) {
     this.#timeline = timeline;
-    this.#configurations = configurations;
+    this.#configurationTracker = configurations;
   }
 
   onServerStarted(id: MemberId): void {
@@ -81,14 +81,14 @@ export class TimeoutChecker {
   }
 
   /** Records that a server has handled `request`. Returns whether the request should have reset the server's election timer. */
-  onRequest(request: PeerRequest, status: RaftStatus): boolean {
+  recordIfResetsElectionTimer(request: PeerRequest, status: RaftStatus): boolean {
     const isReset = resetsElectionTimer(request, status);
     if (isReset) this.#timestampsOf(status.id).electionTimerResetAtUs = this.#timeline.nowUs;
     return isReset;
   }
 
   /** Returns when the election timer of server `id` was last reset, usually by a message from the leader. */
-  lastContactUs(id: MemberId): number {
+  electionTimerResetAtUs(id: MemberId): number {
     return this.#timestampsOf(id).electionTimerResetAtUs;
   }
 
@@ -105,7 +105,7 @@ export class TimeoutChecker {
   }
 
   /** Checks a server's deadlines after each event. `abstains` is true if its hard state excludes it from elections. */
-  checkAfterEvent(server: TimeoutCheckedServer, status: RaftStatus, abstains: boolean): void {
+  checkAfterEvent(server: ServerViewForTimeoutChecks, status: RaftStatus, abstains: boolean): void {
     const times = this.#timestampsOf(server.id);
     if (status.role === "leader") {
       times.lostLeadershipAtUs = null;
@@ -134,7 +134,7 @@ export class TimeoutChecker {
     if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
     const allowedUs = 2 * ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US;
     if (nowUs - Math.max(times.resumedAtUs, times.leadership.sinceUs) < allowedUs) return;
-    const { configuration } = this.#configurations.latestConfigurationOf(id);
+    const { configuration } = this.#configurationTracker.latestConfigurationOf(id);
     let voters = 0;
     let responding = 0;
     for (const member of configuration) {
@@ -150,23 +150,24 @@ export class TimeoutChecker {
 
   /** Checks that a removed leader soon steps down (rule M4), and that a leadership transfer soon ends. */
   #checkGivesUpLeadership(times: ServerTimestamps, status: RaftStatus): void {
-    const { id, transferTo, currentTerm, commitIndex } = status;
+    const { id, leaderTransferTarget, currentTerm, commitIndex } = status;
     const { nowUs } = this.#timeline;
-    const isRemoved = !isVoter(status) && this.#configurations.latestConfigurationOf(id).index <= commitIndex;
+    const isRemoved =
+      !isVoter(status) && this.#configurationTracker.latestConfigurationOf(id).index <= commitIndex;
     const leadsSinceUs = times.leadership?.sinceUs ?? 0;
     times.leaderTransferSinceUs =
-      transferTo === null ? nowUs : Math.max(times.leaderTransferSinceUs, leadsSinceUs);
+      leaderTransferTarget === null ? nowUs : Math.max(times.leaderTransferSinceUs, leadsSinceUs);
     times.removedSinceUs = isRemoved ? Math.max(times.removedSinceUs, leadsSinceUs) : nowUs;
     const sinceUs = Math.min(times.leaderTransferSinceUs, times.removedSinceUs);
     const waitsUs = nowUs - Math.max(sinceUs, times.resumedAtUs, times.leaderTransferFailedAtUs);
     check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + TIMEOUT_SLACK_US, () => {
-      const why = isRemoved ? "was removed" : `transfers leadership to server ${transferTo}`;
+      const why = isRemoved ? "was removed" : `transfers leadership to server ${leaderTransferTarget}`;
       return `server ${id} ${why}, and still leads term ${currentTerm} after ${waitsUs / 1e3} ms`;
     });
   }
 
   /** Checks that a deposed leader answers all calls that it accepted as leader (rule C5). */
-  #checkDeposedLeaderResponds(times: ServerTimestamps, server: TimeoutCheckedServer): void {
+  #checkDeposedLeaderResponds(times: ServerTimestamps, server: ServerViewForTimeoutChecks): void {
     const { nowUs } = this.#timeline;
     times.lostLeadershipAtUs ??= nowUs;
     const pending = server.countPendingClientCalls(times.lostLeadershipAtUs);
@@ -177,7 +178,7 @@ export class TimeoutChecker {
   }
 
   /** Checks that a server with a full disk answers all pending writes, because space may never become free (rule P6). */
-  #checkRespondsWithFullDisk(times: ServerTimestamps, server: TimeoutCheckedServer): void {
+  #checkRespondsWithFullDisk(times: ServerTimestamps, server: ServerViewForTimeoutChecks): void {
     const { nowUs } = this.#timeline;
     times.diskFullSinceUs ??= nowUs;
     const clients = server.countPendingClientCalls(0);
@@ -189,7 +190,10 @@ export class TimeoutChecker {
   }
 
   /** Checks that a voter campaigns if it hears from no leader and grants no vote (rule E4). */
-  #checkStartsElection({ electionTimerResetAtUs }: ServerTimestamps, { id }: TimeoutCheckedServer): void {
+  #checkStartsElection(
+    { electionTimerResetAtUs }: ServerTimestamps,
+    { id }: ServerViewForTimeoutChecks,
+  ): void {
     const silentUs = this.#timeline.nowUs - electionTimerResetAtUs;
     check(
       "Follower without a leader starts an election",
@@ -240,5 +244,5 @@ function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, lead
 }
 
 function isVoter({ id, configuration }: RaftStatus): boolean {
-  return memberOf(configuration, id)?.voter === true;
+  return findMemberById(configuration, id)?.voter === true;
 }

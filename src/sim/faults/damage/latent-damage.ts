@@ -1,4 +1,4 @@
-import { memberOf } from "../../../engine/raft/configuration.ts";
+import { findMemberById } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
 import { areFilesValid } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
@@ -23,7 +23,7 @@ export function awaitDamageDetection(healed: HealedCluster): void {
     const isStranded = (): boolean =>
       state.kind === "running" &&
       state.machine.store.segments.damagedValues.unrepaired.size > 0 &&
-      memberOf(healed.configuration, id) === null;
+      findMemberById(healed.configuration, id) === null;
     while (isUnaware() && !isStranded() && !areFilesValid(disk, id)) {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
       healed.runUntil(POLL_INTERVAL_US, () => !isUnaware());

@@ -1,6 +1,6 @@
 /** Checks that members rebuild their damaged files from each other's copies, without an operator (rule P14). */
-import { defined } from "../../../base/assert.ts";
-import { readServerContent } from "../../../engine/storage/recovery/server-recovery.ts";
+import { requireDefined } from "../../../base/assert.ts";
+import { loadServerFiles } from "../../../engine/storage/recovery/server-recovery.ts";
 import { serverPaths } from "../../../engine/storage/server-files.ts";
 import { check } from "../../checks/violation.ts";
 import { STATE_DIRECTORY } from "../../world/disk.ts";
@@ -57,28 +57,28 @@ export function damageMajority(healed: HealedCluster): void {
   healed.runUntilConverged("after a majority was rebuilt");
 }
 
-function readStoredFiles({ disk, id }: SimServer): Awaited<ReturnType<typeof readServerContent>> {
+function readStoredFiles({ disk, id }: SimServer): Awaited<ReturnType<typeof loadServerFiles>> {
   return runSynchronously(() =>
-    readServerContent(disk.directFileSystem, serverPaths(STATE_DIRECTORY, id), id, 0, true),
+    loadServerFiles(disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, id), id, 0, true),
   );
 }
 
 /** Flips a bit in the server's snapshot, or in the log entry with index `what`. Does nothing if the target does not exist. */
 function corruptSnapshotOrEntry(server: SimServer, what: "snapshot" | number | undefined): void {
-  const { state, log } = readStoredFiles(server);
+  const { stateFileContent, log } = readStoredFiles(server);
   const logFile = log.logFiles.findLast(({ firstIndex }) => typeof what === "number" && firstIndex <= what);
-  const name = what === "snapshot" ? state.snapshot : logFile?.name;
+  const name = what === "snapshot" ? stateFileContent.snapshot : logFile?.name;
   if (name === null || name === undefined) return;
-  const { directFileSystem } = server.disk;
+  const { faultFreeFileSystem } = server.disk;
   const path = `${serverPaths(STATE_DIRECTORY, server.id).directory}/${name}`;
-  const bytes = Buffer.from(runSynchronously(() => directFileSystem.readFile(path)) ?? []);
+  const bytes = Buffer.from(runSynchronously(() => faultFreeFileSystem.readFile(path)) ?? []);
   const at =
     logFile === undefined
       ? bytes.length - 2
-      : defined(logFile.entryOffsets[Number(what) - logFile.firstIndex], "it has the entry");
+      : requireDefined(logFile.entryOffsets[Number(what) - logFile.firstIndex], "it has the entry");
   server.isDamaged = true;
   runSynchronously(async () => {
-    await directFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 4));
-    await directFileSystem.syncFile(path);
+    await faultFreeFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ 4));
+    await faultFreeFileSystem.syncFile(path);
   });
 }

@@ -46,7 +46,7 @@ function flipBitInLiveFile({ cluster }: HealedCluster, server: SimServer): void 
   const { disk, id } = server;
   const { stateFile, directory } = serverPaths(STATE_DIRECTORY, id);
   const read = (path: string): Uint8Array =>
-    runSynchronously(() => disk.directFileSystem.readFile(path)) ?? new Uint8Array();
+    runSynchronously(() => disk.faultFreeFileSystem.readFile(path)) ?? new Uint8Array();
   const { snapshot, log } = decodeStateFile(stateFile, read(stateFile));
   const kinds = [snapshot === null ? [] : [snapshot], log].map((names) =>
     names.map((name) => `${directory}/${name}`),
@@ -58,7 +58,10 @@ function flipBitInLiveFile({ cluster }: HealedCluster, server: SimServer): void 
   server.isDamaged = true;
   cluster.recordTraceEvent({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
   runSynchronously(async () => {
-    await disk.directFileSystem.writeFile(path, bytes.with(at, (bytes[at] ?? 0) ^ (1 << random.int(0, 7))));
-    await disk.directFileSystem.syncFile(path);
+    await disk.faultFreeFileSystem.writeFile(
+      path,
+      bytes.with(at, (bytes[at] ?? 0) ^ (1 << random.int(0, 7))),
+    );
+    await disk.faultFreeFileSystem.syncFile(path);
   });
 }

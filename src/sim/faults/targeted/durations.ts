@@ -3,4 +3,4 @@
 /** How long a targeted fault lasts, and how long to watch for its effects afterwards. This spans several election timeouts. */
 export const FAULT_DURATION_US = 1_200_000;
 /** A client's pause between operations in scenarios that need the Raft log to grow quickly. */
-export const BUSY_THINK_TIME_US = 2000;
+export const HEAVY_LOAD_THINK_TIME_US = 2000;

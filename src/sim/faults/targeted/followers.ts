@@ -7,7 +7,7 @@ import type { SimServer } from "../../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogTail, restoreOldStateFile } from "../file-damage.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "../healed-cluster.ts";
 import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
-import { BUSY_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
+import { HEAVY_LOAD_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
 /** The size of the data in a snapshot, in chunks. */
 const SNAPSHOT_SIZE_IN_CHUNKS = 10;
@@ -23,7 +23,7 @@ const PUT_INTERVAL_US = 100;
  * How many times to try filling the in-flight window. An attempt can fail because, after reordered messages, the leader
  * probes the follower with one message at a time.
  */
-const MAX_WINDOW_FILL_ATTEMPTS = 3;
+const MAX_TRIES_TO_FILL_INFLIGHT_WINDOW = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
 const LOG_COMPACTION_TIMEOUT_US = 60_000_000;
 const FOLLOWER_DISK_FULL_CHANCE = 0.3;
@@ -34,7 +34,7 @@ interface FollowerFault {
   readonly inject: (follower: SimServer, leader: SimServer) => void;
   readonly undo: (follower: SimServer) => void;
   /** Whether the follower is allowed to start a pre-vote after the fault ends. The other servers reject that pre-vote. */
-  readonly mayStartPreVote: boolean;
+  readonly followerMayStartPreVote: boolean;
 }
 
 export function disturbFollowers(healed: HealedCluster): void {
@@ -48,26 +48,26 @@ function followerFaults(healed: HealedCluster): readonly FollowerFault[] {
       description: "is cut off",
       inject: (follower) => healed.isolate(follower),
       undo: () => network.heal(),
-      mayStartPreVote: true,
+      followerMayStartPreVote: true,
     },
     {
       description: "is cut off from the leader",
       inject: (follower, leader) => network.cutBothWays(follower, [leader]),
       undo: () => network.heal(),
-      mayStartPreVote: true,
+      followerMayStartPreVote: true,
     },
     {
       description: "is paused",
       inject: (follower) => follower.pause(),
       undo: (follower) => follower.resume(),
-      mayStartPreVote: false,
+      followerMayStartPreVote: false,
     },
   ];
 }
 
 function disturbFollower(
   healed: HealedCluster,
-  { description, inject, undo, mayStartPreVote }: FollowerFault,
+  { description, inject, undo, followerMayStartPreVote }: FollowerFault,
 ): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
@@ -80,7 +80,7 @@ function disturbFollower(
   undo(follower);
   const askedForVotes = healed.runUntil(
     FAULT_DURATION_US,
-    () => !mayStartPreVote && follower.node?.status().role !== "follower",
+    () => !followerMayStartPreVote && follower.node?.status().role !== "follower",
   );
   const now = leader.node?.status();
   check("Stable leader", !askedForVotes && now?.role === "leader" && now.currentTerm === term, () => {
@@ -96,7 +96,7 @@ export function truncateFollowerLogTail(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { server } = picked.follower;
-  if (checks.configurations.isConfigurationInLog(server.id)) return;
+  if (checks.configurationTracker.isLatestConfigurationStillInLog(server.id)) return;
   healed.beginPhase(`server ${server.id} loses the end of its log: the leader must send it again`);
   server.kill();
   if (loseLogTail({ disk: server.disk, serverId: server.id, random }) !== null) {
@@ -123,7 +123,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   const value = "-".repeat(SNAPSHOT_SIZE_IN_CHUNKS * settings.snapshot.maxChunkBytes);
   void leader.node?.execute({ kind: "put", key: "large", value, request: null, routed: null });
   healed.isolate(follower);
-  for (const client of clients) client.resume(BUSY_THINK_TIME_US);
+  for (const client of clients) client.resume(HEAVY_LOAD_THINK_TIME_US);
   const discards = (): boolean =>
     healed.runUntil(
       LOG_COMPACTION_TIMEOUT_US,
@@ -152,7 +152,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
     check("Stable leader", !follows || isFollower, () => {
       return `server ${follower.id} loses contact to the leader while it gets a snapshot: ${healed.describe()}`;
     });
-    follows ||= isFollower && checks.timeoutChecker.lastContactUs(follower.id) > healedUs;
+    follows ||= isFollower && checks.timeoutChecker.electionTimerResetAtUs(follower.id) > healedUs;
     const leaderIndex = leader.node?.status().lastLogIndex;
     return follower.node?.status().durableIndex === leaderIndex;
   });
@@ -178,7 +178,7 @@ function checkInflightWindowFills(healed: HealedCluster, leader: ServerWithNode,
   // reordered.
   network.settings = { ...networkSettings, latencyMinUs: networkSettings.latencyMaxUs };
   let inFlight = 0;
-  for (let attempt = 0; attempt < MAX_WINDOW_FILL_ATTEMPTS && inFlight < maxInflight; attempt += 1) {
+  for (let attempt = 0; attempt < MAX_TRIES_TO_FILL_INFLIGHT_WINDOW && inFlight < maxInflight; attempt += 1) {
     inFlight = measurePeakInflight(healed, leader, follower, `message ${attempt}`);
     healed.runUntilConverged("after a follower got many messages at once");
   }
@@ -205,7 +205,7 @@ function measurePeakInflight(
   }
   let inFlight = 0;
   healed.runUntil(2 * settings.network.latencyMaxUs, () => {
-    inFlight = Math.max(inFlight, leader.entriesInFlight(follower.id, currentTerm));
+    inFlight = Math.max(inFlight, leader.inFlightAppendCount(follower.id, currentTerm));
     return inFlight >= settings.maxInflight;
   });
   return inFlight;
@@ -213,7 +213,7 @@ function measurePeakInflight(
 
 /** Fills the follower's disk for a while, so that it must refuse the leader's snapshot at first. */
 function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): void {
-  follower.disk.fill(0);
+  follower.disk.limitFreeSpaceTo(0);
   healed.runFor(FAULT_DURATION_US);
   follower.disk.removeCapacityLimit();
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => follower.isReceivingSnapshot);

@@ -4,7 +4,7 @@ import { majority } from "../../../engine/raft/quorum.ts";
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from "../healed-cluster.ts";
-import { BUSY_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
+import { HEAVY_LOAD_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
 /**
  * The number of puts that isolated followers miss. In most seeds the log keeps fewer entries, so the followers then
@@ -22,7 +22,7 @@ export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   healed.runUntilSettled(
     node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }),
   );
-  server.disk.fill(random.intSkewedToMin(0, server.disk.usedBytes));
+  server.disk.limitFreeSpaceTo(random.intSkewedToMin(0, server.disk.usedBytes));
   healed.runUntilSettled(Promise.allSettled([node.maintenance.takeSnapshot()]));
   server.disk.removeCapacityLimit();
   healed.runUntilConverged("after a snapshot on a full disk");
@@ -34,16 +34,16 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   const others = healed.runningVoters.filter(({ server }) => server !== leader);
   const { state } = leader;
   healed.beginPhase(`the disk of server ${leader.id}, the leader, is full`);
-  leader.disk.fill(0);
+  leader.disk.limitFreeSpaceTo(0);
   // The leader notices its full disk only when it writes, so propose a put here. Do not rely on clients for that: there
   // may be just one, and it can be stuck at a removed server for seconds.
   void leader.node?.execute({ kind: "put", key: "end", value: "full", request: null, routed: null });
-  for (const client of healed.clients) client.resume(BUSY_THINK_TIME_US);
+  for (const client of healed.clients) client.resume(HEAVY_LOAD_THINK_TIME_US);
   if (others.length >= majority(votersOf(healed.configuration).length)) {
     const hasNewLeader = (): boolean => {
       // Keep the disk full: log compaction frees space, and the leader would then have no reason to step down.
       leader.disk.consumeFreedSpace();
-      return others.some(isConfirmedLeader);
+      return others.some(isLeaderWithNoopApplied);
     };
     check("Full disk", healed.runUntil(CONVERGENCE_TIMEOUT_US, hasNewLeader), () => {
       return `server ${leader.id} still leads with a full disk, although others have free space: ${healed.describe()}`;
@@ -84,7 +84,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { snapshotIndex } = node.status();
   void Promise.allSettled([node.maintenance.takeSnapshot()]);
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => node.status().snapshotIndex > snapshotIndex);
-  server.disk.fill(0);
+  server.disk.limitFreeSpaceTo(0);
   cluster.network.heal();
   const staysFull = (isDone: () => boolean) => (): boolean => {
     server.disk.consumeFreedSpace();
@@ -94,7 +94,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
     FAULT_DURATION_US,
     staysFull(() => node.status().diskFull),
   );
-  const acceptsWrites = (): boolean => !node.status().diskFull || others.some(isConfirmedLeader);
+  const acceptsWrites = (): boolean => !node.status().diskFull || others.some(isLeaderWithNoopApplied);
   check(
     "Full disk",
     healed.runUntil(CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs, staysFull(acceptsWrites)),
@@ -107,7 +107,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
 }
 
 /** Returns whether the server is the leader and has applied the no-op entry of its term. */
-function isConfirmedLeader({ node }: ServerWithNode): boolean {
+function isLeaderWithNoopApplied({ node }: ServerWithNode): boolean {
   const { noopIndex } = node.status();
   return noopIndex !== null && node.appliedIndex >= noopIndex;
 }

@@ -1,5 +1,5 @@
 /** The store fills all disks, and another program takes the last free byte. Deleting and compacting must free space (rule I8). */
-import { MAX_SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
@@ -26,7 +26,7 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
   const { model } = cluster.checks.stateMachineChecker;
   // Skip older cluster versions: without value segments, each checkpoint needs space for a copy of all data.
   if (
-    healed.leader?.node.clusterVersion !== MAX_SUPPORTED_VERSION ||
+    healed.leader?.node.clusterVersion !== MAX_SUPPORTED_CLUSTER_VERSION ||
     healed.runningMembers.length > MAX_TESTED_CLUSTER_SIZE
   )
     return;
@@ -39,7 +39,7 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
   }
   healed.runUntilConverged("after the servers got a reserve");
   healed.runFor(FAULT_DURATION_US);
-  for (const { disk } of servers) disk.fill(INITIAL_FREE_DISK_BYTES);
+  for (const { disk } of servers) disk.limitFreeSpaceTo(INITIAL_FREE_DISK_BYTES);
   healed.runFor(FAULT_DURATION_US);
 
   const commit = (content: CommandContent): string | undefined =>

@@ -22,7 +22,7 @@ const SLOW_DISK_LATENCY_US = 100_000;
  * Reproduces Raft figure 8: two successive leaders are each isolated with an unreplicated entry. With three or four
  * voters, only the first leader can then be elected again, so its entry overwrites one of a later term.
  */
-export function loseTwoLeaders(healed: HealedCluster): void {
+export function isolateTwoSuccessiveLeaders(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { network } = healed.cluster;
@@ -39,7 +39,7 @@ export function loseTwoLeaders(healed: HealedCluster): void {
   network.heal();
   // Fill the second leader's disk just as it truncates its uncommitted entry.
   healed.runUntil(FAULT_DURATION_US, () => second.node?.termAt(lastLogIndex) !== term);
-  second.disk.fill(0);
+  second.disk.limitFreeSpaceTo(0);
   healed.runFor(FAULT_DURATION_US);
   second.disk.removeCapacityLimit();
   healed.runUntilConverged("after two leaders were cut off");
@@ -81,7 +81,7 @@ export function pauseLeader(healed: HealedCluster): void {
  * The proposals are ordered so that each is overwritten by a similar entry, which a bug could mistake for it. The next
  * leader's no-op overwrites the membership change (neither has a command), and another put overwrites the put.
  */
-export function overwriteLeaderProposals(healed: HealedCluster): void {
+export function deposeLeaderWithPendingProposals(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { network, settings } = healed.cluster;

@@ -3,9 +3,9 @@
  * (rules Q1 to Q3).
  */
 import { MIN_VERSION_FOR_LIMITS } from "../../../engine/kv/cluster-version.ts";
-import type { CommandContent, RoutedCall } from "../../../engine/kv/commands/command.ts";
+import type { CommandContent, RetryIds } from "../../../engine/kv/commands/command.ts";
 import { prefixKeyRange } from "../../../engine/kv/key-range.ts";
-import { LIMIT_MEASURES, type Limit } from "../../../engine/kv/limits.ts";
+import { LIMIT_KINDS, type UsageLimit } from "../../../engine/kv/limits.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
@@ -19,7 +19,7 @@ import { FAULT_DURATION_US } from "./durations.ts";
 const LIMITED_PREFIX = "limited ";
 const LIMIT_SUBJECT = { scope: "prefix", name: LIMITED_PREFIX } as const;
 /** The ids of a call that is sent twice. No simulated frontend uses this `routerId`. */
-const RETRIED_CALL_IDS: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
+const RETRIED_CALL_IDS: RetryIds = { routerId: 1_000_003, routerCall: 1, pending: 1 };
 
 /** The time window in which the racing puts start. If the leader is made to fail, that also happens in this window. */
 const QUOTA_RACE_WINDOW_US = 100_000;
@@ -42,7 +42,7 @@ interface PutAttempt {
 interface PutOptions {
   readonly server?: SimServer;
   readonly timeoutUs?: number;
-  readonly routed?: RoutedCall;
+  readonly routed?: RetryIds;
 }
 
 export function hitQuotaAndRateLimits(healed: HealedCluster): void {
@@ -52,7 +52,7 @@ export function hitQuotaAndRateLimits(healed: HealedCluster): void {
   const operation = { kind: "delete", range: prefixKeyRange(LIMITED_PREFIX), wantsFormer: false } as const;
   commitAtLeader(healed, { kind: "operation", operation });
 
-  const raced = raceForQuota(healed);
+  const raced = fillQuotaWithConcurrentPuts(healed);
   if (first?.outcome === "done") {
     // Retry the first put, whose key has since been deleted. The quota is now full, so a server that checked the quota
     // before recognising the retry would refuse the put.
@@ -85,7 +85,7 @@ export function hitQuotaAndRateLimits(healed: HealedCluster): void {
  * Checks that concurrent puts fill the quota exactly, even if the leader fails, or if a follower is isolated when the
  * quota is set (rule Q2).
  */
-function raceForQuota(healed: HealedCluster): readonly PutAttempt[] {
+function fillQuotaWithConcurrentPuts(healed: HealedCluster): readonly PutAttempt[] {
   const { random, network, timeline, settings } = healed.cluster;
   const keys = random.int(0, CONCURRENT_PUT_COUNT / 2);
   const limit = { ...LIMIT_SUBJECT, keys, isDryRun: false };
@@ -147,7 +147,7 @@ function exceedRateLimit(healed: HealedCluster): readonly PutAttempt[] {
   return puts;
 }
 
-function expectLimits(healed: HealedCluster, expected: readonly Limit[]): void {
+function expectLimits(healed: HealedCluster, expected: readonly UsageLimit[]): void {
   healed.runUntilConverged("after a limit has changed");
   for (const { id, state } of healed.runningMembers.map(({ server }) => server)) {
     const limits = state.kind === "running" ? state.machine.clusterInfo.limits : expected;
@@ -160,8 +160,8 @@ function expectLimits(healed: HealedCluster, expected: readonly Limit[]): void {
 }
 
 /** Serialises limits with a fixed field order, so that they can be compared as text. */
-function serializeLimits(limits: readonly Limit[]): string {
-  return JSON.stringify(limits, ["scope", "name", "isDryRun", ...LIMIT_MEASURES]);
+function serializeLimits(limits: readonly UsageLimit[]): string {
+  return JSON.stringify(limits, ["scope", "name", "isDryRun", ...LIMIT_KINDS]);
 }
 
 export function commitAtLeader(healed: HealedCluster, content: CommandContent): void {

@@ -13,7 +13,7 @@ const FOLLOWER_UNREACHABLE_AFTER_US = 2 * ELECTION_TIMEOUT_US;
  * Makes a follower forward a put, and then catch up from a snapshot that covers the put's entry. The follower never
  * applies that entry, but must still answer its client (rule F7).
  */
-export function skipForwardedPutViaSnapshot(healed: HealedCluster): void {
+export function forwardPutThenCatchUpBySnapshot(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;
   const { cluster } = healed;

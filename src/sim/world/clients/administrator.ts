@@ -6,7 +6,7 @@ import { check } from "../../checks/violation.ts";
 import { NOSPACE_ALARM } from "../../model/store-model.ts";
 import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelAuthState } from "../../model/users.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { predictableErrorMessage } from "./etcd-call.ts";
+import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { ProtoFields, etcdRequest } from "./etcd-messages.ts";
 import { sendAndCheckWrite } from "./checked-calls.ts";
 
@@ -63,7 +63,7 @@ interface AuthQuery {
   readonly expectedResult: (state: ModelAuthState) => Iterable<unknown>;
 }
 
-const namesInResponse = (response: ProtoFields): readonly string[] => response.repeatedBytes(2);
+const parseUserOrRoleNames = (response: ProtoFields): readonly string[] => response.repeatedBytes(2);
 
 export async function checkAuthQuery(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
@@ -77,19 +77,19 @@ export async function checkAuthQuery(client: DirectClient, user: string): Promis
     {
       method: "UserList",
       userOrRoleName: "",
-      parseResponse: namesInResponse,
+      parseResponse: parseUserOrRoleNames,
       expectedResult: ({ rolesByUser }) => rolesByUser.keys(),
     },
     {
       method: "RoleList",
       userOrRoleName: "",
-      parseResponse: namesInResponse,
+      parseResponse: parseUserOrRoleNames,
       expectedResult: ({ permissionsByRole }) => permissionsByRole.keys(),
     },
     {
       method: "UserGet",
       userOrRoleName: user,
-      parseResponse: namesInResponse,
+      parseResponse: parseUserOrRoleNames,
       expectedResult: ({ rolesByUser }) => rolesByUser.get(user) ?? [USER_NOT_FOUND],
     },
     {
@@ -110,7 +110,9 @@ export async function checkAuthQuery(client: DirectClient, user: string): Promis
     name: userOrRoleName,
   });
   const text =
-    answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && parseResponse(answer).join();
+    answer instanceof GrpcError
+      ? errorMessageUnlessFaultInduced(answer)
+      : answer && parseResponse(answer).join();
   const possible = authStateHistory
     .slice(first)
     .map((state) => [...expectedResult(state)].map(String).toSorted().join());

@@ -17,7 +17,7 @@ import {
 import { plainPut } from "../../model/store-model.ts";
 import { authRequest } from "./auth-messages.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { predictableErrorMessage } from "./etcd-call.ts";
+import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import {
   compactionRequest,
   leaseGrantRequest,
@@ -131,7 +131,7 @@ function checkAnswerAgainstModel(
   if (answer === null) return;
   const found =
     answer instanceof GrpcError
-      ? predictableErrorMessage(answer)
+      ? errorMessageUnlessFaultInduced(answer)
       : describeResponse(decodeModelResponse(kind, answer));
   if (found === null) return;
   let expected: string | null = null;

@@ -1,13 +1,13 @@
 /** The request and response types of simulated clients, and the server-side handling of raft.proto's puts and gets. */
 import { isCorruptionError } from "../../../base/errors.ts";
 import { unreachable } from "../../../base/assert.ts";
-import type { Command, RoutedCall } from "../../../engine/kv/commands/command.ts";
+import type { Command, RetryIds } from "../../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../../engine/kv/state-machine.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
-import type { Checks } from "../../checks/checks.ts";
+import type { InvariantCheckers } from "../../checks/checks.ts";
 import { isUnknownOutcome } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
@@ -17,7 +17,7 @@ type KeyValueCall =
 
 export type SimClientRequest =
   | KeyValueCall
-  | { readonly kind: "etcd"; readonly request: SimEtcdRequest; readonly routed: RoutedCall | null };
+  | { readonly kind: "etcd"; readonly request: SimEtcdRequest; readonly routed: RetryIds | null };
 
 export type ClientAnswer =
   /** The call succeeded. `value` is the result of a get, and null for a put. */
@@ -49,7 +49,7 @@ export function answerCall(
   server: SimServer,
   node: Node,
   call: KeyValueCall,
-  checks: Checks,
+  checks: InvariantCheckers,
 ): Promise<ClientAnswer> {
   switch (call.kind) {
     case "put":
@@ -65,7 +65,7 @@ async function answerPut(
   server: SimServer,
   node: Node,
   command: Command,
-  checks: Checks,
+  checks: InvariantCheckers,
 ): Promise<ClientAnswer> {
   const outcome = await node.execute(command).finally(server.addPendingClientCall("put"));
   switch (outcome.kind) {
@@ -93,8 +93,13 @@ function isRefused(result: ApplyResult): boolean {
   return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }
 
-async function answerGet(server: SimServer, node: Node, key: string, checks: Checks): Promise<ClientAnswer> {
-  const acknowledgedBefore = checks.clientResponseChecker.acknowledgedIndex;
+async function answerGet(
+  server: SimServer,
+  node: Node,
+  key: string,
+  checks: InvariantCheckers,
+): Promise<ClientAnswer> {
+  const acknowledgedBefore = checks.clientResponseChecker.highestIndexAckedToClients;
   const read = node.awaitLinearizableRead();
   // Register the read as pending only on a leader. A leader must answer all pending reads when it steps down, whereas a
   // follower's read may keep waiting.

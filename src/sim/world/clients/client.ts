@@ -2,8 +2,13 @@
  * A simulated client that reads and writes keys through RaftKV's own API or etcd's API, with timeouts and retries. It
  * records every operation and its outcome for the linearizability check.
  */
-import type { Command, CommandIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
-import { singleKey } from "../../../engine/kv/key-range.ts";
+import type {
+  Command,
+  DeduplicationIds,
+  RequestId,
+  KeyValueToPut,
+} from "../../../engine/kv/commands/command.ts";
+import { singleKeyRange } from "../../../engine/kv/key-range.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { check } from "../../checks/violation.ts";
@@ -21,7 +26,7 @@ import type { SimCluster } from "../cluster.ts";
 import { callEtcdOnce } from "./etcd-call.ts";
 import type { FrontendCallHandle, SimFrontend } from "./frontend.ts";
 import { operationRequest, decodeModelResponse } from "./operation-messages.ts";
-import { plainRangeOperation } from "../../../net/requests/request-format.ts";
+import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
 
 /** How a client identifies its writes, which decides whether a retry is recognised. */
 export type ClientKind =
@@ -68,7 +73,7 @@ interface OperationCallbacks<Answer> {
 
 interface ClientOperation extends OperationCallbacks<ClientAnswer> {
   /** The key or keys, for the trace. */
-  readonly tracedKeys: string;
+  readonly keyTextForTrace: string;
   readonly request: SimClientRequest;
   readonly isWrite: boolean;
   readonly frontendCall: FrontendCallHandle | null;
@@ -95,7 +100,7 @@ export class SimClient {
    * The number of times that `resume` has been called. A scheduled operation is dropped if this count has changed in
    * the meantime, so that the client never runs two operations at once.
    */
-  #resumeCount = 0;
+  #workloadResumeCount = 0;
 
   constructor(
     id: number,
@@ -128,15 +133,15 @@ export class SimClient {
   resume(thinkTimeUs: number): void {
     this.#thinkTimeUs = thinkTimeUs;
     this.#isStopped = false;
-    this.#resumeCount += 1;
+    this.#workloadResumeCount += 1;
     if (!this.#isBusy) this.#scheduleNextOperation();
   }
 
   #scheduleNextOperation(): void {
     const { timeline, random, settings } = this.#cluster;
-    const resumed = this.#resumeCount;
+    const resumed = this.#workloadResumeCount;
     timeline.schedule(random.int(1, 2 * this.#thinkTimeUs), () => {
-      if (this.#isStopped || this.#resumeCount !== resumed) return;
+      if (this.#isStopped || this.#workloadResumeCount !== resumed) return;
       this.#isBusy = true;
       this.#operationCount += 1;
       const key = `k${random.int(1, settings.keys)}`;
@@ -179,12 +184,12 @@ export class SimClient {
     this.#trace("swaps", { key, expected, value });
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
     const observe = this.#operationHistory.beginCompareAndSwap(invocation, expected, value);
-    const range = singleKey(key);
+    const range = singleKeyRange(key);
     const comparison: TxnComparison =
       expected === null
         ? { range, field: "createRevision", relation: "equal", operand: 0 }
         : { range, field: "value", relation: "equal", operand: expected };
-    const [success, failure] = [[plainPut({ key, value })], [plainRangeOperation(range)]];
+    const [success, failure] = [[plainPut({ key, value })], [rangeOperationWithDefaults(range)]];
     const swap: KvOperation = { kind: "transaction", compare: [comparison], success, failure };
     this.#callEtcd(key, swap, {
       onDone: ({ succeeded, responses }) => {
@@ -201,7 +206,7 @@ export class SimClient {
 
   #delete(key: string): void {
     this.#trace("deletes", { key });
-    const deletion: KvOperation = { kind: "delete", range: singleKey(key), wantsFormer: false };
+    const deletion: KvOperation = { kind: "delete", range: singleKeyRange(key), wantsFormer: false };
     this.#callEtcd(key, deletion, this.#recordWriteInvocations([{ key, value: null }]));
   }
 
@@ -235,7 +240,7 @@ export class SimClient {
     return this.#kind === "etcd" || this.#kind === "etcdThroughFrontend";
   }
 
-  #writeViaEtcdApi(writes: readonly Write[]): void {
+  #writeViaEtcdApi(writes: readonly KeyValueToPut[]): void {
     // A transaction must not put a key twice.
     const puts = lastWritePerKey(writes);
     const success = puts.map(plainPut);
@@ -258,7 +263,7 @@ export class SimClient {
     });
   }
 
-  #write(writes: readonly Write[], commandOf: (ids: CommandIds) => Command): void {
+  #write(writes: readonly KeyValueToPut[], commandOf: (ids: DeduplicationIds) => Command): void {
     if (this.#usesEtcdApi) return this.#writeViaEtcdApi(writes);
     const request = this.#requestId();
     const observer = this.#recordWriteInvocations(lastWritePerKey(writes));
@@ -306,7 +311,7 @@ export class SimClient {
     const onGivenUp = (): void => observe({ kind: "unanswered" });
     if (this.#usesEtcdApi) {
       const onDone = ({ pairs }: ModelResponse): void => found(pairs[0]?.value ?? null);
-      return this.#callEtcd(key, plainRangeOperation(singleKey(key)), { onDone, onGivenUp });
+      return this.#callEtcd(key, rangeOperationWithDefaults(singleKeyRange(key)), { onDone, onGivenUp });
     }
     const onDone = (answer: ClientAnswer): void => found(answer.kind === "done" ? answer.value : null);
     this.#callWithRetries(key, false, () => ({ kind: "get", key }), { onDone, onGivenUp });
@@ -316,14 +321,14 @@ export class SimClient {
   #callWithRetries(
     key: string,
     isWrite: boolean,
-    callOf: (routed: CommandIds["routed"]) => SimClientRequest,
+    callOf: (routed: DeduplicationIds["routed"]) => SimClientRequest,
     observer: OperationCallbacks<ClientAnswer>,
   ): void {
     const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.assignCallIds() : null;
     const call = callOf(numbered?.routedCallIds ?? null);
     const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
     this.#attempt({
-      tracedKeys: key,
+      keyTextForTrace: key,
       request: call,
       isWrite,
       frontendCall: numbered,
@@ -358,7 +363,7 @@ export class SimClient {
    */
   #redeliverOldCall(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
-    const older = this.#frontend.findOlderAnsweredCall(call);
+    const older = this.#frontend.oldestPendingCallIfNowAnswered(call);
     if (older !== null && random.chance(network.settings.lateCalls))
       this.#send(older, MAX_ATTEMPT_TIMEOUT_US, () => {});
   }
@@ -366,11 +371,11 @@ export class SimClient {
   /** Completes, retries or abandons the operation after an attempt. `answer` is null if the attempt timed out. */
   #handleAnswer(operation: ClientOperation, answer: ClientAnswer | null): void {
     const { timeline, random, servers } = this.#cluster;
-    const { tracedKeys, request, isWrite } = operation;
+    const { keyTextForTrace, request, isWrite } = operation;
     if (answer?.kind === "done" || answer?.kind === "response") {
       this.#trace(
         "is answered",
-        answer.kind === "done" ? { key: tracedKeys, value: answer.value } : { key: tracedKeys },
+        answer.kind === "done" ? { key: keyTextForTrace, value: answer.value } : { key: keyTextForTrace },
       );
       operation.frontendCall?.markAnswered(request);
       operation.onDone(answer);
@@ -443,9 +448,9 @@ export class SimClient {
   }
 
   #giveUp(operation: ClientOperation): void {
-    const { tracedKeys, mayHaveHappened } = operation;
-    this.#trace("gives up", { key: tracedKeys, mayHaveHappened });
-    operation.frontendCall?.markFinished();
+    const { keyTextForTrace, mayHaveHappened } = operation;
+    this.#trace("gives up", { key: keyTextForTrace, mayHaveHappened });
+    operation.frontendCall?.markNoMoreRetries();
     operation.onGivenUp({ kind: mayHaveHappened ? "unknown" : "failed" });
     this.#finishOperation();
   }
@@ -461,10 +466,10 @@ export class SimClient {
 }
 
 /** Keeps only the last write to each key, because a batch's earlier writes to that key are never visible. */
-function lastWritePerKey(writes: readonly Write[]): readonly Write[] {
+function lastWritePerKey(writes: readonly KeyValueToPut[]): readonly KeyValueToPut[] {
   return [...new Map(writes.map((write) => [write.key, write])).values()];
 }
 
-function joinKeys(writes: readonly Write[]): string {
+function joinKeys(writes: readonly KeyValueToPut[]): string {
   return writes.map(({ key }) => key).join();
 }

@@ -8,7 +8,7 @@ import { check } from "../../checks/violation.ts";
 import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { EtcdCall, predictableErrorMessage } from "./etcd-call.ts";
+import { EtcdCall, errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import {
   ProtoFields,
   parseResponseHeader,
@@ -24,7 +24,7 @@ const LOCK_LEASE_TTL_SECONDS = 2;
 const MAX_THINK_TIME_US = 300_000;
 /** The probability that a client never releases the lock, so that its lease must expire. */
 const ABANDON_LOCK_CHANCE = 0.1;
-const MAX_OBSERVE_DURATION_US = 2_000_000;
+const MAX_TIME_OBSERVING_ELECTION_US = 2_000_000;
 
 const LOCK_SERVICE = "v3lockpb.Lock";
 const ELECTION_SERVICE = "v3electionpb.Election";
@@ -38,7 +38,7 @@ export async function runLockContender(client: DirectClient): Promise<void> {
     if (random.chance(0.5)) await campaign(client, lease);
     else {
       const key = await lock(client, lease);
-      if (key !== null && (await holdLock(client))) await unlock(client, key);
+      if (key !== null && (await holdThenDecideWhetherToUnlock(client))) await unlock(client, key);
     }
   }
 }
@@ -54,7 +54,7 @@ export async function lock(client: DirectClient, lease: LeaseId): Promise<string
 }
 
 export function unlock(client: DirectClient, key: string): Promise<void> {
-  return releaseLockAndCheck(client, etcdRequest(`${LOCK_SERVICE}/Unlock`, [1, key]), key);
+  return releaseLockAndCheckKeyDeleted(client, etcdRequest(`${LOCK_SERVICE}/Unlock`, [1, key]), key);
 }
 
 async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
@@ -86,12 +86,12 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   check("Locks", proclaimed === null || (pair?.value === "second" && pair.lease === lease), () => {
     return `a proclamation is acknowledged, and its key is ${describeKeyValue(pair)}`;
   });
-  if (await holdLock(client))
-    await releaseLockAndCheck(client, etcdRequest(`${ELECTION_SERVICE}/Resign`, leader), key);
+  if (await holdThenDecideWhetherToUnlock(client))
+    await releaseLockAndCheckKeyDeleted(client, etcdRequest(`${ELECTION_SERVICE}/Resign`, leader), key);
 }
 
 /** Holds the lock for a random time, and resolves to whether the client should release it. */
-async function holdLock(client: DirectClient): Promise<boolean> {
+async function holdThenDecideWhetherToUnlock(client: DirectClient): Promise<boolean> {
   const { random } = client.cluster;
   return (await client.sleep(random.int(1, MAX_THINK_TIME_US))) && !random.chance(ABANDON_LOCK_CHANCE);
 }
@@ -109,7 +109,7 @@ async function callWithLease(
   if (!(answer instanceof GrpcError)) return answer;
   check(
     "Locks",
-    predictableErrorMessage(answer) === null || !referenceModel(client).leases.has(lease),
+    errorMessageUnlessFaultInduced(answer) === null || !referenceModel(client).leases.has(lease),
     () => {
       return `${asked.method} gets "${answer.message}" while its lease ${lease} exists`;
     },
@@ -117,7 +117,11 @@ async function callWithLease(
   return null;
 }
 
-async function releaseLockAndCheck(client: DirectClient, asked: SimEtcdRequest, key: string): Promise<void> {
+async function releaseLockAndCheckKeyDeleted(
+  client: DirectClient,
+  asked: SimEtcdRequest,
+  key: string,
+): Promise<void> {
   const answer = await client.call(asked, { key });
   if (!(answer instanceof ProtoFields)) return;
   const pair = referenceModel(client).history.versionAt(key, parseResponseHeader(answer).revision);
@@ -157,7 +161,7 @@ export async function queryElectionLeader(client: DirectClient): Promise<void> {
   const first = model.revision;
   const answer = await client.call(etcdRequest(`${ELECTION_SERVICE}/Leader`, [1, LOCK_NAME]), {});
   if (answer instanceof ProtoFields) return checkElectionLeader(client, answer, first);
-  if (answer === null || predictableErrorMessage(answer) === null) return;
+  if (answer === null || errorMessageUnlessFaultInduced(answer) === null) return;
   check("Locks", lockOwnersBetween(client, first, model.revision).includes(null), () => {
     return `"${answer.message}", although there has been a leader since revision ${first}`;
   });
@@ -195,7 +199,7 @@ function observeElection(client: DirectClient): void {
     etcdRequest(`${ELECTION_SERVICE}/Observe`, [1, LOCK_NAME]),
     options,
   );
-  cluster.timeline.schedule(cluster.random.int(1, MAX_OBSERVE_DURATION_US), () => call.close());
+  cluster.timeline.schedule(cluster.random.int(1, MAX_TIME_OBSERVING_ELECTION_US), () => call.close());
 }
 
 function checkElectionLeader(client: DirectClient, response: ProtoFields, first: Revision): void {

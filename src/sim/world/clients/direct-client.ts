@@ -1,6 +1,6 @@
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callEtcdOnce, type TokenCaller } from "./etcd-call.ts";
+import { callEtcdOnce, type TokenAuthenticatedCaller } from "./etcd-call.ts";
 import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
@@ -50,7 +50,7 @@ export class DirectClient {
     request: SimEtcdRequest,
     detail: object,
     server: SimServer = this.pickServer(),
-    caller?: TokenCaller,
+    caller?: TokenAuthenticatedCaller,
   ): Promise<ProtoFields | GrpcError | null> {
     this.#inFlightCallCount += 1;
     const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {

@@ -1,7 +1,7 @@
 /** Simulates calls to etcd's API without gRPC. Encoded messages travel over the simulated network to the production handlers. */
 import { legacyMemberId } from "../../../engine/storage/member-ids.ts";
-import { defined } from "../../../base/assert.ts";
-import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
+import { requireDefined } from "../../../base/assert.ts";
+import type { RetryIds } from "../../../engine/kv/commands/command.ts";
 import type { BytesOrProducer } from "../../../net/grpc/http2/stream.ts";
 import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { CallHandler, ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
@@ -23,12 +23,12 @@ const MAX_UNREAD_RESPONSES = 2;
  * The server's deadline as a fraction of the client's timeout. The remaining time lets the server's timeout error reach
  * the client.
  */
-const SERVER_TO_CLIENT_TIMEOUT_RATIO = 0.9;
+const SERVER_SHARE_OF_CLIENT_TIMEOUT = 0.9;
 
 /** The longest delay until the client accepts the next chunk of a long message. */
 const MAX_CHUNK_DELAY_US = 50_000;
 
-const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
+const CONNECTION_REFUSED_ERROR = new GrpcError(STATUS.unavailable, "connection refused");
 
 /**
  * The certificate that simulated clients present by default. It has the extended key usage "server authentication",
@@ -40,7 +40,7 @@ const SERVER_CERTIFICATE = { keyUsage: ["1.3.6.1.5.5.7.3.1"], toLegacyObject: ()
 const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
 
 /** A client that authenticates with a token instead of a certificate. */
-export interface TokenCaller {
+export interface TokenAuthenticatedCaller {
   readonly address: string;
   readonly token: string | null;
   /** Called when the request reaches a server that has applied the log up to `appliedIndex`. */
@@ -49,12 +49,12 @@ export interface TokenCaller {
 
 export interface EtcdCallOptions {
   /** The client's address and token. If absent, the client uses a server certificate, which has all rights. */
-  readonly caller?: TokenCaller | undefined;
+  readonly caller?: TokenAuthenticatedCaller | undefined;
   /** Whether the client sends nothing after its request. */
   readonly isUnary: boolean;
   readonly timeoutUs?: number;
   /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
-  readonly routed?: RoutedCall | null;
+  readonly routed?: RetryIds | null;
   /**
    * Selects the header that carries the deduplication ids in `routed`. If this field is undefined, the call uses a
    * frontend's header. Otherwise it uses the SDK's header, which includes `sinceRevision` as well as the ids.
@@ -78,7 +78,7 @@ export class EtcdCall {
     network.sendOnClientLink(() => {
       const { state } = server;
       if (state.kind !== "running") {
-        network.sendOnClientLink(() => arrive(() => options.onError(REFUSED_CONNECTION)));
+        network.sendOnClientLink(() => arrive(() => options.onError(CONNECTION_REFUSED_ERROR)));
         return;
       }
       // Do not start a stream that the client has already closed, because nothing would ever end it. A unary call is
@@ -155,7 +155,7 @@ const FAULT_INDUCED_STATUSES: ReadonlySet<number> = new Set([
  * Returns the message of an error that the reference model can predict, or null for one that an injected fault may have
  * caused.
  */
-export function predictableErrorMessage({ status, message }: GrpcError): string | null {
+export function errorMessageUnlessFaultInduced({ status, message }: GrpcError): string | null {
   return FAULT_INDUCED_STATUSES.has(status) ? null : message.replace("etcdserver: ", "");
 }
 
@@ -182,8 +182,8 @@ export class SimEtcdServerCall {
   /** The RangeStream chunks sent so far, which concatenate into one RangeResponse. It is null for all other methods. */
   #rangeStreamDataSoFar: string | null = null;
   /** The responses in transit, each as the action that the client runs when it arrives. */
-  readonly #unreadResponses: (() => void)[] = [];
-  readonly #historyLossCountAtStart: number;
+  readonly #pendingResponseDeliveries: (() => void)[] = [];
+  readonly #pinInvalidationCountAtStart: number;
 
   constructor(
     cluster: SimCluster,
@@ -195,27 +195,27 @@ export class SimEtcdServerCall {
     this.#server = server;
     this.#options = options;
     this.#deliverToClient = arrive;
-    this.#historyLossCountAtStart = server.machine.pinInvalidationCount;
+    this.#pinInvalidationCountAtStart = server.machine.pinInvalidationCount;
     const { timeoutUs, caller } = options;
     this.connection = caller ? { remoteAddress: caller.address } : { certificate: SERVER_CERTIFICATE };
     this.#deadlineMs =
       timeoutUs === undefined
         ? null
-        : server.process.nowMs() + (SERVER_TO_CLIENT_TIMEOUT_RATIO * timeoutUs) / 1000;
+        : server.process.nowMs() + (SERVER_SHARE_OF_CLIENT_TIMEOUT * timeoutUs) / 1000;
   }
 
   /**
    * Whether the server may have discarded events that a watch still needed, by installing a snapshot or by enforcing
    * its history limit.
    */
-  get mayHaveLostHistory(): boolean {
-    return this.#server.machine.pinInvalidationCount > this.#historyLossCountAtStart;
+  get serverMayHaveDiscardedEvents(): boolean {
+    return this.#server.machine.pinInvalidationCount > this.#pinInvalidationCountAtStart;
   }
 
   begin({ method, body }: SimEtcdRequest): void {
     this.#path = grpcPathForMethod(method);
     this.#options.caller?.onRequestArrived(this.#server.machine.appliedIndex);
-    const serve = defined(this.#server.services.methods.get(this.#path), method);
+    const serve = requireDefined(this.#server.services.methods.get(this.#path), method);
     if (method === "KV/RangeStream") this.#rangeStreamDataSoFar = "";
     this.#handler = serve(this as unknown as ServerCall);
     this.#handler.onMessage(body);
@@ -242,7 +242,7 @@ export class SimEtcdServerCall {
   }
 
   get isDrained(): boolean {
-    return this.#unreadResponses.length <= MAX_UNREAD_RESPONSES && this.#sendQueue.length === 0;
+    return this.#pendingResponseDeliveries.length <= MAX_UNREAD_RESPONSES && this.#sendQueue.length === 0;
   }
 
   header(name: string): string | null {
@@ -329,7 +329,7 @@ export class SimEtcdServerCall {
         return this.cancel();
       }
       if (this.#sendQueue.length > 0) this.#scheduleNextChunk();
-      else if (this.#unreadResponses.length <= MAX_UNREAD_RESPONSES)
+      else if (this.#pendingResponseDeliveries.length <= MAX_UNREAD_RESPONSES)
         this.runOnServer((handler) => handler.onDrained());
     });
   }
@@ -382,7 +382,7 @@ export class SimEtcdServerCall {
   }
 
   #sendToClient(action: () => void): void {
-    this.#unreadResponses.push(action);
+    this.#pendingResponseDeliveries.push(action);
     this.#cluster.network.sendOnClientLink(() => this.#deliverNextResponse());
   }
 
@@ -390,8 +390,10 @@ export class SimEtcdServerCall {
     const { timeline } = this.#cluster;
     if (timeline.nowUs < this.readPausedUntilUs)
       return timeline.schedule(this.readPausedUntilUs - timeline.nowUs, () => this.#deliverNextResponse());
-    this.#deliverToClient(defined(this.#unreadResponses.shift(), "each message arrives once"));
-    if (this.#unreadResponses.length === MAX_UNREAD_RESPONSES)
+    this.#deliverToClient(
+      requireDefined(this.#pendingResponseDeliveries.shift(), "each message arrives once"),
+    );
+    if (this.#pendingResponseDeliveries.length === MAX_UNREAD_RESPONSES)
       this.runOnServer((handler) => handler.onDrained());
   }
 }

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../../base/errors.ts";
-import { isSameEntry } from "../../checks/raft/log-matching.ts";
+import { haveSamePayload } from "../../checks/raft/log-matching.ts";
 import { check } from "../../checks/violation.ts";
 import type { DirectClient } from "./direct-client.ts";
 
@@ -19,7 +19,7 @@ export function checkBackupLogFeed(client: DirectClient): void {
     const { entries, stateSummary } = batch;
     const areCommitted = entries.every((entry, n) => {
       const known = checks.committedLog.entryAt(from + n);
-      return known?.index === entry.index && known.term === entry.term && isSameEntry(known, entry);
+      return known?.index === entry.index && known.term === entry.term && haveSamePayload(known, entry);
     });
     const { model, stampChecker } = checks.stateMachineChecker;
     const [{ revision }] = model.statesFrom(from + entries.length - 1);

@@ -1,12 +1,12 @@
 import type { Random } from "../../../base/random.ts";
-import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
+import type { RetryIds } from "../../../engine/kv/commands/command.ts";
 import { CallIdAllocator } from "../../../routing/call-ids.ts";
 import type { SimClientRequest } from "./client-call.ts";
 
 export interface FrontendCallHandle {
-  readonly routedCallIds: RoutedCall;
+  readonly routedCallIds: RetryIds;
   /** Records that the call will not be sent again. */
-  readonly markFinished: () => void;
+  readonly markNoMoreRetries: () => void;
   /** Records that the call was answered, and keeps its request so that it can be redelivered late. */
   readonly markAnswered: (call: SimClientRequest) => void;
 }
@@ -44,7 +44,7 @@ export class SimFrontend {
     const finished = (): void => callIdAllocator.markFinished({ routerId, routerCall, pending });
     return {
       routedCallIds: { routerId, routerCall, pending },
-      markFinished: finished,
+      markNoMoreRetries: finished,
       markAnswered: (call) => {
         finished();
         this.#answeredCalls.set(`${routerId}/${routerCall}`, call);
@@ -56,7 +56,7 @@ export class SimFrontend {
    * Looks up the oldest call that was pending at the frontend when `call` was first sent. Returns that older call if it
    * has since been answered, or else null.
    */
-  findOlderAnsweredCall(call: SimClientRequest): SimClientRequest | null {
+  oldestPendingCallIfNowAnswered(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;
     const { routed } = call.kind === "put" ? call.command : call;
     return this.#answeredCalls.get(`${routed?.routerId}/${routed?.pending}`) ?? null;

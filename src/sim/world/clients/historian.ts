@@ -4,12 +4,12 @@ import { check } from "../../checks/violation.ts";
 import { COMPACTED_MESSAGE, FUTURE_REVISION_MESSAGE } from "../../model/evaluation.ts";
 import { etcdHashKv, legacyHashKv } from "../../model/key-hash.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { predictableErrorMessage } from "./etcd-call.ts";
+import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { parseResponseHeader, etcdRequest } from "./etcd-messages.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "./checked-calls.ts";
 import { RandomOperations } from "./random-operations.ts";
 import { checkBackupLogFeed } from "./feed-reader.ts";
-import { queryHistoryOrSizes } from "./history-calls.ts";
+import { queryHistoryOrPrefixSizes } from "./history-calls.ts";
 
 const MAX_THINK_TIME_US = 200_000;
 const COMPACTION_CHANCE = 0.1;
@@ -21,11 +21,11 @@ export async function runHistoryReader(client: DirectClient): Promise<void> {
   const operations = new RandomOperations(client.cluster);
   while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
     checkBackupLogFeed(client);
-    queryHistoryOrSizes(client).catch(client.cluster.fail);
-    const revision = operations.revision();
+    queryHistoryOrPrefixSizes(client).catch(client.cluster.fail);
+    const revision = operations.randomRevision();
     if (random.chance(COMPACTION_CHANCE)) await sendAndCheckWrite(client, { kind: "compact", revision });
     else if (random.chance(HASH_KV_CHANCE)) await checkHashKv(client, random.pick([0, revision]));
-    else await sendAndCheckOperation(client, { ...operations.range(), revision });
+    else await sendAndCheckOperation(client, { ...operations.randomRangeRead(), revision });
   }
 }
 
@@ -45,7 +45,7 @@ async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void
     ];
     return check(
       "Equal hashes",
-      possible.includes(predictableErrorMessage(answer)),
+      possible.includes(errorMessageUnlessFaultInduced(answer)),
       () => `HashKV of ${wanted}: ${answer.message}`,
     );
   }

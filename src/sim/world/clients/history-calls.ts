@@ -7,19 +7,19 @@ import { intersection, isEmptyRange, prefixKeyRange, type KeyRange } from "../..
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { HISTORY_CHANGES_RPC, REVISION_TIME_RPC } from "../../../net/wire/history-codec.ts";
 import type { Rpc } from "../../../net/wire/rpc.ts";
-import { CHILD_SIZES_RPC } from "../../../net/wire/sizes-codec.ts";
+import { SIZES_UNDER_PREFIX_RPC } from "../../../net/wire/sizes-codec.ts";
 import { check } from "../../checks/violation.ts";
 import { rangeContains } from "../../model/key-history.ts";
 import {
   authorOfRevision,
   expectedHistoryChanges,
-  expectedPrefixChildren,
+  expectedKeysAndSubPrefixes,
   sumSizes,
 } from "../../model/past.ts";
 import { rangesCover, isRoot, permittedRanges } from "../../model/rights.ts";
 import type { ModelAuthState } from "../../model/users.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { predictableErrorMessage } from "./etcd-call.ts";
+import { errorMessageUnlessFaultInduced } from "./etcd-call.ts";
 import { nativeRequest } from "./etcd-messages.ts";
 import { RandomOperations } from "./random-operations.ts";
 
@@ -28,11 +28,11 @@ const MAX_HISTORY_PAGES = 5;
 /** Returns the name of the user that the client is currently logged in as. */
 type GetCurrentUser = () => string;
 
-export async function queryHistoryOrSizes(
+export async function queryHistoryOrPrefixSizes(
   client: DirectClient,
   userOf: GetCurrentUser = () => "root",
 ): Promise<void> {
-  const range = new RandomOperations(client.cluster).anyKeyRange();
+  const range = new RandomOperations(client.cluster).randomKeyRange();
   if (isEmptyRange(range) || client.cluster.random.chance(0.15)) await checkRevisionTimeLookup(client);
   else if (client.cluster.random.chance(0.35)) await checkPrefixSizes(client, userOf(), range);
   else await checkChangeHistory(client, userOf, range);
@@ -50,14 +50,14 @@ async function callAndDecode<Query extends object, Answer>(
 ): Promise<Answer | null> {
   const answer = await client.call(nativeRequest(rpc, query), query);
   if (!(answer instanceof GrpcError)) return answer && rpc.responseDeserialize(answer.encoded);
-  check("History", predictableErrorMessage(answer) === null || mayRefuse(answer.message), () =>
+  check("History", errorMessageUnlessFaultInduced(answer) === null || mayRefuse(answer.message), () =>
     describeWrongAnswer(query, answer.message),
   );
   return null;
 }
 
 interface KeyVisibility {
-  readonly isUnrestricted: boolean;
+  readonly isRootOrAuthDisabled: boolean;
   readonly hidesSomeKeys: boolean;
   readonly isVisible: (key: string) => boolean;
 }
@@ -66,7 +66,7 @@ function visibilityFor(users: ModelAuthState, user: string, range: KeyRange): Ke
   const isFull = !users.isEnabled || isRoot(users, user);
   const ranges = isFull ? [range] : permittedRanges(users, user, "read");
   return {
-    isUnrestricted: isFull,
+    isRootOrAuthDisabled: isFull,
     hidesSomeKeys: !rangesCover(ranges, range),
     isVisible: (key) => ranges.some((each) => rangeContains(each, key)),
   };
@@ -79,7 +79,8 @@ async function checkChangeHistory(
 ): Promise<void> {
   const { random, checks } = client.cluster;
   const { model, stampChecker } = checks.stateMachineChecker;
-  const bound = (): number => (random.chance(0.5) ? 0 : new RandomOperations(client.cluster).revision());
+  const bound = (): number =>
+    random.chance(0.5) ? 0 : new RandomOperations(client.cluster).randomRevision();
   const query = {
     range,
     firstRevision: bound(),
@@ -113,7 +114,7 @@ async function checkChangeHistory(
     found.push(...page.changes);
     const all = expectedHistoryChanges(model.history, query, first);
     const isRightFor = (users: ModelAuthState): boolean => {
-      const { isUnrestricted, hidesSomeKeys, isVisible } = visibilityFor(users, user, range);
+      const { isRootOrAuthDisabled, hidesSomeKeys, isVisible } = visibilityFor(users, user, range);
       const expected = all.filter(({ key }) => isVisible(key));
       return (
         page.isPartial === hidesSomeKeys &&
@@ -123,7 +124,7 @@ async function checkChangeHistory(
           const logged = {
             ...authorOfRevision(model, change.revision),
             timeMs,
-            ...(isUnrestricted ? {} : { address: "" }),
+            ...(isRootOrAuthDisabled ? {} : { address: "" }),
           };
           return (
             isSameJson(change, expected[at]) &&
@@ -148,7 +149,7 @@ async function checkChangeHistory(
 async function checkRevisionTimeLookup(client: DirectClient): Promise<void> {
   const { random, checks } = client.cluster;
   const { model, stampChecker } = checks.stateMachineChecker;
-  const [revision, { index }] = [new RandomOperations(client.cluster).revision(), model.currentState];
+  const [revision, { index }] = [new RandomOperations(client.cluster).randomRevision(), model.currentState];
   const timeMs = stampChecker.revisionTimeMs(revision) - random.int(0, 1);
   const query =
     stampChecker.revisionTimeMs(revision - 1) > 0 && timeMs > 0 && random.chance(0.7)
@@ -191,13 +192,13 @@ async function checkPrefixSizes(client: DirectClient, user: string, range: KeyRa
     withoutDeleted: random.chance(0.3),
   };
   const [within, { index }] = [intersection(prefixKeyRange(query.prefix), range), model.currentState];
-  const found = isEmptyRange(within) ? null : await callAndDecode(client, CHILD_SIZES_RPC, query);
+  const found = isEmptyRange(within) ? null : await callAndDecode(client, SIZES_UNDER_PREFIX_RPC, query);
   if (found === null) return;
   const children = found.children.map(({ name, size }) => ({ name, size }));
   const isRight = model.statesFrom(index).some((point) => {
     if (point.revision !== found.revision) return false;
     const { hidesSomeKeys, isVisible } = visibilityFor(point.authState, user, within);
-    const all = expectedPrefixChildren(model.history, query, point, isVisible);
+    const all = expectedKeysAndSubPrefixes(model.history, query, point, isVisible);
     const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
     // A server may list fewer child prefixes than the limit if their names are long, but it must list at least one.
     const others = listed.splice(Math.max(1, Math.min(query.limit, children.length)));

@@ -22,7 +22,7 @@ const ATTACH_LEASE_CHANCE = 0.8;
 /** The probability that the client revokes a lease instead of letting it expire. */
 const REVOKE_CHANCE = 0.4;
 /** The probability that the client lets the server choose a lease's id. */
-const AUTO_ID_CHANCE = 0.2;
+const SERVER_PICKS_LEASE_ID_CHANCE = 0.2;
 
 /**
  * Repeatedly grants a lease, attaches keys to it, and renews it for a while. Most lease ids come from a small set
@@ -35,7 +35,7 @@ export async function runLeaseWorkload(client: DirectClient, firstLease: LeaseId
     const ttlSeconds =
       random.pick([SHORT_TTL_SECONDS, SHORT_TTL_SECONDS + 1, LONG_TTL_SECONDS]) * settings.leaseSpeed;
     const chosen = random.pick([lease, lease, firstLease, -firstLease, firstLease + 2n ** 62n]);
-    const granted = random.chance(AUTO_ID_CHANCE)
+    const granted = random.chance(SERVER_PICKS_LEASE_ID_CHANCE)
       ? await grantWithAutoId(client, ttlSeconds)
       : await grantWithId(client, chosen, ttlSeconds);
     if (granted === null) continue;

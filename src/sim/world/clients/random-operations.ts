@@ -4,7 +4,7 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { Random } from "../../../base/random.ts";
-import { prefixKeyRange, singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { prefixKeyRange, singleKeyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
 import type {
   TxnComparison,
@@ -23,7 +23,7 @@ import {
   COMPARE_RESULT_NAMES,
   SORT_TARGETS,
 } from "./operation-messages.ts";
-import { plainRangeOperation } from "../../../net/requests/request-format.ts";
+import { rangeOperationWithDefaults } from "../../../net/requests/request-format.ts";
 
 /**
  * The keys that the random operations write. To test range boundaries, many are prefixes of other keys, or contain 0x00
@@ -59,22 +59,22 @@ export class RandomOperations {
   }
 
   /** Returns a random range within RANGE_WORKLOAD_KEYS. Occasionally its end precedes its start. */
-  writableKeyRange(): KeyRange {
+  randomWritableKeyRange(): KeyRange {
     const random = this.#random;
     const [start, other] = [random.pick(RANGE_WORKLOAD_KEYS), random.pick(RANGE_WORKLOAD_KEYS)];
     const between =
       start < other || random.chance(0.1) ? { start, end: other } : { start: other, end: start };
-    return random.pick([singleKey(start), prefixKeyRange(start), between, between, WORKLOAD_KEY_RANGE]);
+    return random.pick([singleKeyRange(start), prefixKeyRange(start), between, between, WORKLOAD_KEY_RANGE]);
   }
 
   /** Returns a random range that may also cover the keys of other workloads. */
-  anyKeyRange(): KeyRange {
+  randomKeyRange(): KeyRange {
     const random = this.#random;
-    if (random.chance(0.7)) return this.writableKeyRange();
+    if (random.chance(0.7)) return this.randomWritableKeyRange();
     const key = `k${random.int(1, this.#cluster.settings.keys)}`;
     const own = random.pick(RANGE_WORKLOAD_KEYS);
     return random.pick([
-      singleKey(key),
+      singleKeyRange(key),
       { start: "\0", end: null },
       { start: own, end: null },
       { start: key, end: own },
@@ -82,7 +82,7 @@ export class RandomOperations {
   }
 
   /** Returns a random revision between the compacted and the current one, or sometimes one just outside that range. */
-  revision(): Revision {
+  randomRevision(): Revision {
     const { compactedRevision, revision } = this.#model;
     const readable = this.#random.int(compactedRevision, revision);
     return Math.max(
@@ -95,7 +95,10 @@ export class RandomOperations {
    * Returns a random Put. With probability `withOptions`, its value, lease and flags are all randomized. Otherwise it
    * is a plain Put of a unique value.
    */
-  put(key: ByteString = this.#random.pick(RANGE_WORKLOAD_KEYS), withOptions: number = 0.5): PutOperation {
+  randomPut(
+    key: ByteString = this.#random.pick(RANGE_WORKLOAD_KEYS),
+    withOptions: number = 0.5,
+  ): PutOperation {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;
     const padding = ".".repeat(random.intSkewedToMin(0, settings.maxValueBytes));
@@ -113,34 +116,39 @@ export class RandomOperations {
   }
 
   /** Returns a transaction that puts about the given fraction of RANGE_WORKLOAD_KEYS. */
-  bulkPut(keyFraction: number): TxnOperation {
+  randomBulkPutTxn(keyFraction: number): TxnOperation {
     const keys = this.#random.shuffle(this.#random.subset(RANGE_WORKLOAD_KEYS, keyFraction));
-    return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
+    return {
+      kind: "transaction",
+      compare: [],
+      success: keys.map((key) => this.randomPut(key, 0.2)),
+      failure: [],
+    };
   }
 
   /**
    * Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries, and
    * contains versions that the transaction itself has deleted.
    */
-  readAndDelete(): TxnOperation {
-    const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
-      Object.assign(plainRangeOperation(WORKLOAD_KEY_RANGE), { order, sortBy, serializable }),
+  randomReadAndDeleteTxn(): TxnOperation {
+    const reads = [this.randomRangeRead(), this.randomRangeRead()].map(({ order, sortBy, serializable }) =>
+      Object.assign(rangeOperationWithDefaults(WORKLOAD_KEY_RANGE), { order, sortBy, serializable }),
     );
     return {
       kind: "transaction",
       compare: [],
-      success: [...reads, { ...this.delete(), wantsFormer: true }],
+      success: [...reads, { ...this.randomDelete(), wantsFormer: true }],
       failure: [],
     };
   }
 
-  delete(): DeleteOperation {
-    return { kind: "delete", range: this.writableKeyRange(), wantsFormer: this.#random.chance(0.5) };
+  randomDelete(): DeleteOperation {
+    return { kind: "delete", range: this.randomWritableKeyRange(), wantsFormer: this.#random.chance(0.5) };
   }
 
-  range(): RangeOperation {
+  randomRangeRead(): RangeOperation {
     const random = this.#random;
-    const range = this.anyKeyRange();
+    const range = this.randomKeyRange();
     const bound = (field: "modRevision" | "createRevision"): Revision =>
       random.chance(0.1)
         ? Math.max(0, (this.#randomKeyValueIn(range)?.[field] ?? 1) + this.#randomOffByOne())
@@ -148,7 +156,7 @@ export class RandomOperations {
     return {
       kind: "range",
       range,
-      revision: random.chance(0.6) ? 0 : this.revision(),
+      revision: random.chance(0.6) ? 0 : this.randomRevision(),
       limit: random.pick([0, 0, 1, 2, random.int(1, RANGE_WORKLOAD_KEYS.length)]),
       order: random.pick(SORT_ORDER_NAMES),
       sortBy: random.chance(0.4) ? "key" : random.pick(SORT_TARGETS),
@@ -163,9 +171,9 @@ export class RandomOperations {
   }
 
   /** Returns a random transaction. A few are invalid on purpose, because they change a key twice. */
-  transaction(mayWrite: boolean): TxnOperation {
+  randomTxn(mayWrite: boolean): TxnOperation {
     for (;;) {
-      const transaction = this.#transaction(mayWrite, 0);
+      const transaction = this.#randomTxn(mayWrite, 0);
       if (!changesKeyTwice(transaction) || this.#random.chance(0.1)) return transaction;
     }
   }
@@ -182,27 +190,29 @@ export class RandomOperations {
       operand: "x",
     } as const;
     const compare = Array.from({ length: times }, () => comparison);
-    return { kind: "transaction", compare, success: [this.put()], failure: [] };
+    return { kind: "transaction", compare, success: [this.randomPut()], failure: [] };
   }
 
-  #transaction(mayWrite: boolean, nesting: number): TxnOperation {
+  #randomTxn(mayWrite: boolean, nesting: number): TxnOperation {
     const random = this.#random;
     const operation = (): KvOperation => {
-      if (nesting < MAX_TXN_NESTING && random.chance(0.15)) return this.#transaction(mayWrite, nesting + 1);
-      if (!mayWrite || random.chance(0.4)) return this.range();
-      return random.chance(0.7) ? this.put() : this.delete();
+      if (nesting < MAX_TXN_NESTING && random.chance(0.15)) return this.#randomTxn(mayWrite, nesting + 1);
+      if (!mayWrite || random.chance(0.4)) return this.randomRangeRead();
+      return random.chance(0.7) ? this.randomPut() : this.randomDelete();
     };
     return {
       kind: "transaction",
-      compare: Array.from({ length: random.pick([0, 1, 1, 2, 2]) }, () => this.#comparison()),
+      compare: Array.from({ length: random.pick([0, 1, 1, 2, 2]) }, () => this.#randomComparison()),
       success: Array.from({ length: random.int(0, 3) }, operation),
       failure: Array.from({ length: random.int(0, 3) }, operation),
     };
   }
 
-  #comparison(): TxnComparison {
+  #randomComparison(): TxnComparison {
     const random = this.#random;
-    const range = random.chance(0.3) ? singleKey(random.pick(RANGE_WORKLOAD_KEYS)) : this.anyKeyRange();
+    const range = random.chance(0.3)
+      ? singleKeyRange(random.pick(RANGE_WORKLOAD_KEYS))
+      : this.randomKeyRange();
     const [field, relation] = [random.pick(COMPARE_TARGETS), random.pick(COMPARE_RESULT_NAMES)];
     const pair = this.#randomKeyValueIn(range);
     if (field === "value")

@@ -8,7 +8,7 @@ const MAX_THINK_TIME_US = 300_000;
  * The client sends a write and several reads concurrently, each after a random delay of at most this length. Most
  * delays are much shorter, so the reads often arrive while the write is being applied.
  */
-const MAX_CONCURRENT_CALL_DELAY_US = 30_000;
+const MAX_CALL_START_JITTER_US = 30_000;
 const COMPACTION_CHANCE = 0.1;
 
 /** Sends random writes with concurrent reads and compactions. Each response must reflect a single revision (rules G8, G9). */
@@ -16,7 +16,7 @@ export async function runRangeWorkload(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   const soon = async (call: () => Promise<unknown>): Promise<void> => {
-    if (await client.sleep(random.intSkewedToMin(1, MAX_CONCURRENT_CALL_DELAY_US))) await call();
+    if (await client.sleep(random.intSkewedToMin(1, MAX_CALL_START_JITTER_US))) await call();
   };
   while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
     const compacts = random.chance(COMPACTION_CHANCE);
@@ -25,7 +25,7 @@ export async function runRangeWorkload(client: DirectClient): Promise<void> {
       ? () => sendAndCheckOperation(client, operations.slowCompareTxn(random.int(1, 4)))
       : () => sendRandomWrite(client, operations);
     await Promise.all([
-      compacts && sendAndCheckWrite(client, { kind: "compact", revision: operations.revision() }),
+      compacts && sendAndCheckWrite(client, { kind: "compact", revision: operations.randomRevision() }),
       soon(change),
       soon(() => sendRandomRead(client, operations)),
       soon(() => sendRandomRead(client, operations)),
@@ -35,19 +35,19 @@ export async function runRangeWorkload(client: DirectClient): Promise<void> {
 
 export function sendRandomWrite(client: DirectClient, operations: RandomOperations): Promise<void> {
   const draw = client.cluster.random.pick([
-    () => operations.bulkPut(0.4),
-    () => operations.put(),
-    () => operations.delete(),
-    () => operations.transaction(true),
-    () => operations.transaction(true),
+    () => operations.randomBulkPutTxn(0.4),
+    () => operations.randomPut(),
+    () => operations.randomDelete(),
+    () => operations.randomTxn(true),
+    () => operations.randomTxn(true),
   ]);
   return sendAndCheckOperation(client, draw());
 }
 
 export function sendRandomRead(client: DirectClient, operations: RandomOperations): Promise<void> {
   const { random } = client.cluster;
-  if (random.chance(0.4)) return sendAndCheckOperation(client, operations.transaction(false));
-  if (random.chance(0.7)) return sendAndCheckOperation(client, operations.range());
-  const streamed = { ...operations.range(), ...NO_REVISION_FILTERS, order: "none" } as const;
+  if (random.chance(0.4)) return sendAndCheckOperation(client, operations.randomTxn(false));
+  if (random.chance(0.7)) return sendAndCheckOperation(client, operations.randomRangeRead());
+  const streamed = { ...operations.randomRangeRead(), ...NO_REVISION_FILTERS, order: "none" } as const;
   return sendAndCheckRead(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
 }

@@ -22,7 +22,7 @@ export interface ClientWatch {
 }
 
 /** The state of a watch on one Watch stream. */
-interface StreamWatch {
+interface WatchStateOnStream {
   readonly watch: ClientWatch;
   readonly startsAtCurrentRevision: boolean;
   state: "requested" | "created" | "ended";
@@ -30,7 +30,7 @@ interface StreamWatch {
   /** The events received so far of a fragmented response. */
   readonly bufferedEvents: ReceivedWatchEvent[];
   /** Whether the server has reported that the watch is caught up. */
-  wasReportedCaughtUp: boolean;
+  hasServerReportedCaughtUp: boolean;
 }
 
 /**
@@ -45,9 +45,9 @@ export class WatchConnection {
   readonly #cluster: SimCluster;
   readonly #trace: (what: string, detail: unknown) => void;
   /** The watches on this stream, by watch id. */
-  readonly #watches = new Map<number, StreamWatch>();
+  readonly #watches = new Map<number, WatchStateOnStream>();
   /** The number of deliberately invalid watch requests whose refusal has not arrived yet. */
-  #expectedRefusalCount = 0;
+  #unansweredInvalidRequestCount = 0;
 
   constructor(
     cluster: SimCluster,
@@ -63,9 +63,9 @@ export class WatchConnection {
       { method: "Watch/Watch", body: this.#registerWatch(first) },
       {
         isUnary: false,
-        onResponseSent: (response, { mayHaveLostHistory }) => {
+        onResponseSent: (response, { serverMayHaveDiscardedEvents }) => {
           const message = parseWatchMessage(response);
-          this.#checkNoNeedlessCancel(message, mayHaveLostHistory);
+          this.#checkNoNeedlessCancel(message, serverMayHaveDiscardedEvents);
           return () => this.#receive(message);
         },
         onError: ({ message }) => record("cannot watch", message),
@@ -85,7 +85,7 @@ export class WatchConnection {
   /** Requests a watch that the server must refuse, because its range is empty or its id is already in use. */
   requestInvalidWatch(options: SimWatchOptions): void {
     if (!isEmptyRange(options.range) && this.#watches.get(1)?.state !== "created") return;
-    this.#expectedRefusalCount += 1;
+    this.#unansweredInvalidRequestCount += 1;
     this.call.send(watchCreateMessage(1, options, 0));
   }
 
@@ -108,7 +108,7 @@ export class WatchConnection {
       state: "requested",
       isCancelRequested: false,
       bufferedEvents: [],
-      wasReportedCaughtUp: false,
+      hasServerReportedCaughtUp: false,
     });
     this.#trace("watches", { id, ...watch.options, from });
     return watchCreateMessage(size < 2 ? 0 : id, watch.options, from);
@@ -123,10 +123,14 @@ export class WatchConnection {
       const isTold = watchId === openedId || (watchId === NO_WATCH_ID && opened.state === "created");
       if (!isTold) continue;
       if (kind === "progress" || (kind === "created" && opened.startsAtCurrentRevision))
-        opened.wasReportedCaughtUp = true;
-      check("Watches", kind !== "compacted" || !opened.wasReportedCaughtUp || mayHaveLostHistory, () => {
-        return "a server ends a watch that had every change";
-      });
+        opened.hasServerReportedCaughtUp = true;
+      check(
+        "Watches",
+        kind !== "compacted" || !opened.hasServerReportedCaughtUp || mayHaveLostHistory,
+        () => {
+          return "a server ends a watch that had every change";
+        },
+      );
     }
   }
 
@@ -138,8 +142,8 @@ export class WatchConnection {
       events: events.map(({ keyValue }) => `${keyValue.key}@${keyValue.modRevision}`),
     });
     if (kind === "refused") {
-      this.#expectedRefusalCount -= 1;
-      return check("Watches", this.#expectedRefusalCount >= 0, () => "a valid watch is refused");
+      this.#unansweredInvalidRequestCount -= 1;
+      return check("Watches", this.#unansweredInvalidRequestCount >= 0, () => "a valid watch is refused");
     }
     if (kind === "progress" && watchId === NO_WATCH_ID) {
       for (const { state, watch } of this.#watches.values())
@@ -149,7 +153,7 @@ export class WatchConnection {
     const opened = this.#watches.get(watchId);
     // `requestInvalidWatch` requests a duplicate watch id and expects a refusal. The server may accept that request if the
     // original watch has ended meanwhile. The client does not track the new watch, so it closes the stream.
-    if (kind === "created" && opened?.state === "ended" && this.#expectedRefusalCount > 0)
+    if (kind === "created" && opened?.state === "ended" && this.#unansweredInvalidRequestCount > 0)
       return this.call.close();
     check("Watches", opened !== undefined && isResponseAllowed(opened, message), () => {
       return `watch ${watchId}, which is ${opened?.state ?? "unknown"}, gets "${kind}" without having asked for that`;
@@ -157,7 +161,7 @@ export class WatchConnection {
     if (opened !== undefined) this.#applyResponse(opened, message);
   }
 
-  #applyResponse(opened: StreamWatch, { kind, revision, events, isFragment }: WatchMessage): void {
+  #applyResponse(opened: WatchStateOnStream, { kind, revision, events, isFragment }: WatchMessage): void {
     const { watch, bufferedEvents } = opened;
     opened.state = kind === "compacted" || kind === "cancelled" ? "ended" : "created";
     watch.eventChecker ??= new WatchEventChecker(
@@ -168,12 +172,12 @@ export class WatchConnection {
     bufferedEvents.push(...events);
     if (kind === "events" && !isFragment) watch.eventChecker.checkEvents(bufferedEvents.splice(0), revision);
     else if (kind === "progress") watch.eventChecker.checkProgress(revision);
-    else if (kind === "compacted") watch.eventChecker.checkCompacted(revision);
+    else if (kind === "compacted") watch.eventChecker.checkCompactedResponse(revision);
   }
 }
 
 function isResponseAllowed(
-  { state, watch, isCancelRequested, bufferedEvents }: StreamWatch,
+  { state, watch, isCancelRequested, bufferedEvents }: WatchStateOnStream,
   { kind, isFragment }: WatchMessage,
 ): boolean {
   if (state !== (kind === "created" ? "requested" : "created")) return false;

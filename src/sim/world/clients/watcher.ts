@@ -2,7 +2,7 @@
  * A client with a few random watches. It repeatedly drops its connection, and resumes each watch at another server
  * after the last revision received. It also stops reading or cancels a watch at random.
  */
-import { isEmptyRange, singleKey } from "../../../engine/kv/key-range.ts";
+import { isEmptyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
 import { WatchEventChecker } from "../../checks/expected-events.ts";
 import { range, type SimCluster } from "../cluster.ts";
 import { RandomOperations } from "./random-operations.ts";
@@ -33,7 +33,7 @@ export class SimWatcher {
    * Setting this makes the client catch up on all events. It then connects only to these servers, and no longer pauses,
    * cancels or replaces its watches.
    */
-  catchUpServers: readonly SimServer[] | null = null;
+  serversToCatchUpFrom: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
 
   readonly #servers: readonly SimServer[];
@@ -67,8 +67,8 @@ export class SimWatcher {
   #connect(): void {
     const { timeline, random } = this.#cluster;
     this.#serverRotationIndex += 1;
-    const isFree = this.catchUpServers === null;
-    const servers = this.catchUpServers ?? this.#servers;
+    const isFree = this.serversToCatchUpFrom === null;
+    const servers = this.serversToCatchUpFrom ?? this.#servers;
     const server = servers[this.#serverRotationIndex % servers.length] ?? this.#cluster.servers[0];
     this.#watches = this.#watches.map((watch) =>
       isFree && random.chance(NEW_WATCH_CHANCE) ? this.#newWatch() : watch,
@@ -103,7 +103,7 @@ export class SimWatcher {
    */
   #closeAndReconnect(connection: WatchConnection, fragmentedBefore: number): void {
     const { bufferedEventCount } = connection;
-    if (this.catchUpServers !== null && bufferedEventCount > fragmentedBefore) {
+    if (this.serversToCatchUpFrom !== null && bufferedEventCount > fragmentedBefore) {
       this.#cluster.timeline.schedule(FRAGMENT_TIMEOUT_US, () =>
         this.#closeAndReconnect(connection, bufferedEventCount),
       );
@@ -123,7 +123,7 @@ export class SimWatcher {
       0,
       0,
       random.int(1, model.revision),
-      this.#randomOperations.revision(),
+      this.#randomOperations.randomRevision(),
       model.revision + random.int(1, 4),
     ]);
     return { options, eventChecker: start === 0 ? null : new WatchEventChecker(model, options, start) };
@@ -131,8 +131,8 @@ export class SimWatcher {
 
   #randomWatchOptions(): SimWatchOptions {
     const { random, settings } = this.#cluster;
-    const key = singleKey(`k${random.int(1, settings.keys)}`);
-    const some = settings.rangeClients > 0 ? this.#randomOperations.anyKeyRange() : key;
+    const key = singleKeyRange(`k${random.int(1, settings.keys)}`);
+    const some = settings.rangeClients > 0 ? this.#randomOperations.randomKeyRange() : key;
     return {
       range: random.pick([{ start: "\0", end: null }, key, some, some]),
       wantsPuts: random.chance(0.85),

@@ -3,7 +3,7 @@
  * address. For example, the machine "m0" has the name "m0.test", and initially the address "m0".
  */
 import { pause, type Clock } from "../../../base/clock.ts";
-import type { NameSource } from "../../../net/dialing/resolver.ts";
+import type { NameLookupBackend } from "../../../net/dialing/resolver.ts";
 
 export type DnsFault = "silent" | "slow" | "unknown";
 
@@ -43,9 +43,9 @@ export class SimDns {
   }
 
   /** Returns the simulated DNS resolver for a process on the machine `asker`. */
-  dnsResolverFor(asker: string, clock: Clock): NameSource {
+  dnsResolverFor(asker: string, clock: Clock): NameLookupBackend {
     return {
-      isAddress: (host) => !host.endsWith(DOMAIN),
+      needsNoLookup: (host) => !host.endsWith(DOMAIN),
       lookUp: async (name) => {
         for (let sent = 0; this.dnsFaultByHost.get(asker) === "silent"; sent++) {
           if (sent === MAX_DNS_RETRIES) return "no answer from the name server";

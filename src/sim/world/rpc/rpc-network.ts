@@ -20,7 +20,7 @@ export interface SimPort extends RpcEndpoint {
   readonly address: string;
   readonly options: GrpcServerOptions;
   /** Callbacks that reset each connection when the port closes. */
-  readonly closeListeners: Set<() => void>;
+  readonly onCloseCallbacks: Set<() => void>;
 }
 
 export interface ArrivedCall {
@@ -65,7 +65,7 @@ export class RpcNetwork {
       listen: async (_, port) => {
         const address = `${owner.host}:${port}`;
         if (this.ports.has(address)) throw new RaftKvError("io", `${address} is in use`);
-        open = { ...owner, address, options, closeListeners: new Set() };
+        open = { ...owner, address, options, onCloseCallbacks: new Set() };
         this.ports.set(address, open);
         return port;
       },
@@ -73,7 +73,7 @@ export class RpcNetwork {
         if (open === null || this.ports.get(open.address) !== open) return;
         this.ports.delete(open.address);
         await pause(owner.clock, CLOSE_GRACE_MS);
-        for (const closed of open.closeListeners) closed();
+        for (const closed of open.onCloseCallbacks) closed();
       },
     };
   }
@@ -82,7 +82,7 @@ export class RpcNetwork {
     for (const port of this.ports.values()) {
       if (port.clock !== clock) continue;
       this.ports.delete(port.address);
-      for (const closed of port.closeListeners) closed();
+      for (const closed of port.onCloseCallbacks) closed();
     }
   }
 

@@ -13,7 +13,7 @@ export const CHUNK_RETRY_DELAY_MS = 5;
 export const UNLIMITED_MEMORY: Partial<CallMemory> = {
   reserveForHandler: () => true,
   releaseHandlerMemory: () => {},
-  keepRequestMemory: () => {},
+  keepRequestMemoryUntilHandlerRuns: () => {},
   releaseRequestMemory: () => {},
   waitForResponseMemory: async () => {},
 };
@@ -30,7 +30,7 @@ export interface UnaryRequest {
  * The server side of a simulated unary call. It implements the parts of `ServerCall` that authentication and the
  * handlers use.
  */
-export class ServedCall {
+export class SimServerCall {
   readonly connection: object;
   readonly remainingMs: number | null;
   isDrained = true;

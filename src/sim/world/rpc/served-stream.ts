@@ -1,10 +1,10 @@
 import type { BytesOrProducer } from "../../../net/grpc/http2/stream.ts";
 import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
-import { CHUNK_RETRY_DELAY_MS, ServedCall } from "./served-call.ts";
+import { CHUNK_RETRY_DELAY_MS, SimServerCall } from "./served-call.ts";
 
 /** The server's end of a call with one request and many responses, without flow control. */
-export class ServedStream extends ServedCall {
+export class SimServerStream extends SimServerCall {
   onMessage: (message: Buffer) => void = () => {};
   onCancelled: (() => void) | null = null;
   readonly #sendQueue: {
@@ -18,7 +18,7 @@ export class ServedStream extends ServedCall {
     this.#enqueue([typeof content === "function" ? content() : content]);
   }
 
-  sendPart(content: BytesOrProducer): void {
+  sendPartOfMessage(content: BytesOrProducer): void {
     this.send(content);
   }
 

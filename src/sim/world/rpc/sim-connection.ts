@@ -13,8 +13,8 @@ import { LENGTH_PREFIX_BYTES } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { RPC } from "../../../net/methods.ts";
 import type { RpcEndpoint, SimPort, RpcNetwork } from "./rpc-network.ts";
-import { ServedCall } from "./served-call.ts";
-import { ServedStream } from "./served-stream.ts";
+import { SimServerCall } from "./served-call.ts";
+import { SimServerStream } from "./served-stream.ts";
 
 /** TCP keepalive closes a connection after its packets have been dropped for this long (net/grpc/tcp-socket.ts). */
 const KEEPALIVE_TIMEOUT_MS = 40_000;
@@ -90,15 +90,15 @@ export class SimConnection implements ClientConnection {
   readonly address: string;
   /** The client's IP address, as the server sees it. */
   readonly remoteAddress: string;
-  readonly hasLargeRequest = false;
+  readonly hasLargeRequestInFlight = false;
   canOpenStream = true;
   isClosed = false;
   lastReceivedAtMs = 0;
-  isSilentSinceLastCall = false;
+  isServerSilentSinceLastCallBegan = false;
   onClose: () => void = () => {};
   readonly #network: RpcNetwork;
   readonly #clientEndpoint: RpcEndpoint;
-  readonly #ip: string;
+  readonly #serverIp: string;
   /** The machine that owns the target IP address, or null if no machine does. */
   #serverHost: string | null = null;
   #port: SimPort | null = null;
@@ -115,7 +115,7 @@ export class SimConnection implements ClientConnection {
     this.remoteAddress = network.simDns.ipOf(owner.host);
     this.#network = network;
     this.#clientEndpoint = owner;
-    this.#ip = ip;
+    this.#serverIp = ip;
     this.#latencyUs = network.latencyUs();
   }
 
@@ -138,13 +138,13 @@ export class SimConnection implements ClientConnection {
   #sendSyn(onReady: () => void): void {
     if (this.isClosed) return;
     const { simDns, ports, environment, isCut } = this.#network;
-    this.#serverHost = simDns.hostAt(this.#ip);
+    this.#serverHost = simDns.hostAt(this.#serverIp);
     if (this.#serverHost === null || isCut(this.#clientEndpoint.host, this.#serverHost))
       return void this.#clientEndpoint.clock.setTimer(SYN_RETRY_INTERVAL_MS, () => this.#sendSyn(onReady));
     this.#connectedAtUs = environment.timeline.nowUs;
     this.#port = ports.get(`${this.#serverHost}:${splitAddress(this.address).port}`) ?? null;
     if (this.#port === null) this.#sendResetToClient();
-    this.#port?.closeListeners.add(this.#sendResetToClient);
+    this.#port?.onCloseCallbacks.add(this.#sendResetToClient);
     this.#sendToServer(() => this.#sendToClient(onReady));
   }
 
@@ -154,8 +154,8 @@ export class SimConnection implements ClientConnection {
 
   startCall(given: ClientCall, path: string): void {
     const call = given as unknown as SimCall;
-    let stream: ServedStream | null = null;
-    this.isSilentSinceLastCall = true;
+    let stream: SimServerStream | null = null;
+    this.isServerSilentSinceLastCallBegan = true;
     this.#calls.add(call);
     call.onEnd = () => {
       this.#calls.delete(call);
@@ -169,7 +169,7 @@ export class SimConnection implements ClientConnection {
     });
   }
 
-  tryMultiplexedCall(): boolean {
+  tryCallOnSharedStream(): boolean {
     return false;
   }
 
@@ -187,14 +187,14 @@ export class SimConnection implements ClientConnection {
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
-    this.#port?.closeListeners.delete(this.#sendResetToClient);
+    this.#port?.onCloseCallbacks.delete(this.#sendResetToClient);
     this.drain();
     for (const call of this.#calls) call.fail(CONNECTION_RESET_ERROR);
     this.onClose();
   }
 
   /** Dispatches a request to the server's handler. Returns the response stream, or null for a unary call. */
-  #serve(port: SimPort, call: SimCall, path: string, message: Buffer): ServedStream | null {
+  #serve(port: SimPort, call: SimCall, path: string, message: Buffer): SimServerStream | null {
     const reply = (action: () => void): void => {
       this.#network.onMessage(this.#clientEndpoint.host);
       this.#sendToClient(() => void (call.isOver || action()));
@@ -222,10 +222,10 @@ export class SimConnection implements ClientConnection {
       callState: call,
     });
     if (!STREAMING_METHOD_PATHS.has(path)) {
-      new ServedCall(port.clock, this, request, answer).serve(port.options);
+      new SimServerCall(port.clock, this, request, answer).serve(port.options);
       return null;
     }
-    const stream = new ServedStream(port.clock, this, request, answer);
+    const stream = new SimServerStream(port.clock, this, request, answer);
     stream.onMessage = (response) => reply(() => call.handler.onMessage(response));
     stream.serve(port.options, path !== RPC.Watch.Watch.path);
     return stream;
@@ -233,17 +233,17 @@ export class SimConnection implements ClientConnection {
 
   #sendToServer(arrive: (port: SimPort) => void): void {
     const port = this.#port;
-    if (this.#tryTransmit())
-      port?.clock.scheduleInput(this.#latencyUs, () => void (this.#tryTransmit() && arrive(port)));
+    if (this.#decideWhetherToDeliver())
+      port?.clock.scheduleInput(this.#latencyUs, () => void (this.#decideWhetherToDeliver() && arrive(port)));
   }
 
   #sendToClient(arrive: () => void): void {
-    if (!this.#tryTransmit()) return;
+    if (!this.#decideWhetherToDeliver()) return;
     const { clock } = this.#clientEndpoint;
     clock.scheduleInput(this.#latencyUs, () => {
       if (this.isClosed) return;
       this.lastReceivedAtMs = clock.nowMs();
-      this.isSilentSinceLastCall = false;
+      this.isServerSilentSinceLastCallBegan = false;
       arrive();
     });
   }
@@ -252,7 +252,7 @@ export class SimConnection implements ClientConnection {
    * Returns whether a message can be delivered now. The first dropped message starts the keepalive timeout that closes
    * the connection.
    */
-  #tryTransmit(): boolean {
+  #decideWhetherToDeliver(): boolean {
     if (this.#hasDroppedMessage) return false;
     this.#hasDroppedMessage =
       this.#serverHost === null ||

@@ -9,7 +9,7 @@ import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimCall, SimConnection } from "./sim-connection.ts";
 
 /** The handshake timeout of a follower's idle connection to its leader, equal to the real one. */
-const IDLE_HANDSHAKE_TIMEOUT_MS = 4000;
+const IDLE_CONNECTION_OPEN_TIMEOUT_MS = 4000;
 
 /** The production dialer, with simulated connections and DNS lookups. */
 export class SimDialer extends Dialer {
@@ -26,10 +26,10 @@ function createDialerNetwork(network: RpcNetwork, owner: RpcEndpoint): Network {
     peers: new Peers(clock),
     connect: ({ address }, ip, _, timeoutMs, done) =>
       new SimConnection(network, owner, address, ip).open(timeoutMs, done),
-    openIdleConnection({ address }, ip, onEnd) {
+    connectToDetectPeerExit({ address }, ip, onEnd) {
       let isHeld = true;
       const connection = new SimConnection(network, owner, address, ip);
-      connection.open(IDLE_HANDSHAKE_TIMEOUT_MS, (failure) => {
+      connection.open(IDLE_CONNECTION_OPEN_TIMEOUT_MS, (failure) => {
         if (failure === null) connection.onClose = () => void (isHeld && onEnd("closed"));
         else if (isHeld) onEnd(failure.cause === "refused" ? "refused" : "failed");
       });

@@ -1,12 +1,12 @@
 /** The simulated clock, disk, network and logger that the production startup code of a member runs on. */
-import type { SecretProofs } from "../../../auth/cluster-secret.ts";
+import type { SecretProverAndVerifier } from "../../../auth/cluster-secret.ts";
 import type { LogFields } from "../../../base/observability/log-line.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
-import { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../net/grpc/server/turn-queue.ts";
 import { createEngine } from "../../../server/engine.ts";
 import type { PeerUrls } from "../../../net/peer-urls.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
-import type { System } from "../../../server/system.ts";
+import type { OperatingSystem } from "../../../server/system.ts";
 import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimDialer } from "./sim-dialer.ts";
 
@@ -24,7 +24,7 @@ const MIN_LOG_FILE_BYTES = 2000;
 const THROTTLED_LOG_PATTERN = /^(?:call|server|connection) refused|slow/;
 
 /** A stub for authentication with the cluster's shared secret. It accepts every simulated member and the operator. */
-export const STUB_CLUSTER_SECRET: SecretProofs = {
+export const STUB_CLUSTER_SECRET: SecretProverAndVerifier = {
   proofFor: () => "proof",
   verifyProof: (proof) => proof === "proof",
 };
@@ -36,15 +36,15 @@ export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
 
 type LogListener = ((line: string) => void) | null;
 
-interface Storage extends Pick<System, "createFileSystem"> {
+interface DiskAccess extends Pick<OperatingSystem, "createFileSystem"> {
   readonly freeBytes: () => number;
 }
 
 /** Returns the options that all simulated members have in common. */
-export function simulatedOptions(
+export function simulatedServerOptions(
   network: RpcNetwork,
   owner: RpcEndpoint,
-  storage: Storage,
+  storage: DiskAccess,
   urls: PeerUrls | null,
   onLog: LogListener = null,
 ): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "stop"> {
@@ -61,9 +61,9 @@ export function simulatedOptions(
 function simulatedSystem(
   network: RpcNetwork,
   owner: RpcEndpoint,
-  { createFileSystem, freeBytes }: Storage,
+  { createFileSystem, freeBytes }: DiskAccess,
   onLog: LogListener,
-): System {
+): OperatingSystem {
   const { random, timeline, settings, recordTraceEvent } = network.environment;
   const { host, clock } = owner;
   const randomNumber = (): number => random.int(1, 2 ** 31);
@@ -90,13 +90,13 @@ function simulatedSystem(
     // A member with a full disk discards its files and fetches a snapshot only if that frees enough space. To make that
     // possible, `directoryBytes` below reports 1 GiB instead of the real few kB.
     residentBytes: () => 0,
-    anonymousBytes: () => 0,
+    anonymousMemoryBytes: () => 0,
     directoryBytes: async () => GIB,
     cpuUs: () => 0,
     memoryLimitBytes: () => GIB,
-    secretFile: { open: () => STUB_CLUSTER_SECRET, create: () => {}, copy: () => {} },
+    secretFileOperations: { open: () => STUB_CLUSTER_SECRET, create: () => {}, copy: () => {} },
     newGrpcServer: (options) => network.newServer(owner, options),
-    newTurnQueue: () => new TurnQueue(clock),
+    newFairScheduler: () => new FairScheduler(clock),
     createEngine: (parts) =>
       createEngine({ ...parts, machine: new KvStateMachine(undefined, settings.store) }),
   };

@@ -2,9 +2,9 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import Plot from "uplot";
 import type { MemberSeries } from "../../../net/wire/wire.ts";
 import type { ShownEvent } from "../events/journal.ts";
-import { formatMinute, formatEventTime, formatTimeOfDay } from "../format.ts";
+import { formatHourAndMinute, formatEventTime, formatTimeOfDay } from "../format.ts";
 import { useRerenderOnEvent } from "../hooks.ts";
-import { choosePeriod } from "./period.ts";
+import { setChartPeriodInUrl } from "./period.ts";
 import type { ChartDefinition, ChartLine } from "./series.ts";
 import { MINUTE_MS } from "../../../base/time.ts";
 
@@ -33,7 +33,7 @@ interface ChartProps {
   readonly nowMs: number;
   readonly events: readonly ShownEvent[];
   /** The start of the minute that the user has selected; null if none is. */
-  readonly selectedMinuteMs: number | null;
+  readonly selectedMinuteStartMs: number | null;
 }
 
 /**
@@ -41,7 +41,7 @@ interface ChartProps {
  * latest values. Screen readers get the legend instead of the plot.
  */
 export function Chart(props: ChartProps) {
-  const { title, definition, memberSeries, times, nowMs, events, selectedMinuteMs } = props;
+  const { title, definition, memberSeries, times, nowMs, events, selectedMinuteStartMs } = props;
   const lines = useMemo(() => definition.linesOf(memberSeries, times), [memberSeries, times]);
   const container = useRef<HTMLDivElement>(null);
   const latest = useRef(props);
@@ -68,7 +68,7 @@ export function Chart(props: ChartProps) {
       element,
     );
     created.over.addEventListener("click", ({ offsetX }) =>
-      choosePeriod({ selectedMinuteMs: created.data[0][created.posToIdx(offsetX)] ?? null }),
+      setChartPeriodInUrl({ selectedMinuteStartMs: created.data[0][created.posToIdx(offsetX)] ?? null }),
     );
     const observer = new ResizeObserver(() => created.setSize(size()));
     observer.observe(element);
@@ -78,9 +78,9 @@ export function Chart(props: ChartProps) {
       created.destroy();
     };
   }, [DARK_MODE_QUERY.matches]);
-  useEffect(() => plot?.setData(toPlotData(times, lines)), [plot, lines, events, selectedMinuteMs]);
+  useEffect(() => plot?.setData(toPlotData(times, lines)), [plot, lines, events, selectedMinuteStartMs]);
 
-  const step = pointedAt ?? times.findLastIndex((timeMs) => timeMs <= (selectedMinuteMs ?? nowMs));
+  const step = pointedAt ?? times.findLastIndex((timeMs) => timeMs <= (selectedMinuteStartMs ?? nowMs));
   const shownMs = times.at(step) ?? nowMs;
   const near = events.filter(
     ({ timeMs }) => Math.abs(timeMs - shownMs) <= EVENT_HOVER_RADIUS_FRACTION * (nowMs - (times[0] ?? 0)),
@@ -132,20 +132,20 @@ function toPlotData(times: readonly number[], lines: readonly ChartLine[]): Plot
  */
 function drawEventsAndSelection(
   plot: Plot,
-  { events, selectedMinuteMs, times: [startMs = 0] }: ChartProps,
+  { events, selectedMinuteStartMs, times: [startMs = 0] }: ChartProps,
 ): void {
   const { ctx, bbox } = plot;
   const pixel = devicePixelRatio;
   const xOf = (timeMs: number): number =>
     Math.min(Math.round(plot.valToPos(timeMs, "x", true)), bbox.left + bbox.width);
   ctx.save();
-  if (selectedMinuteMs !== null && selectedMinuteMs >= startMs) {
+  if (selectedMinuteStartMs !== null && selectedMinuteStartMs >= startMs) {
     ctx.globalAlpha = 0.2;
     ctx.fillStyle = resolveCssColour("accent");
     ctx.fillRect(
-      xOf(selectedMinuteMs),
+      xOf(selectedMinuteStartMs),
       bbox.top,
-      Math.max(3 * pixel, xOf(selectedMinuteMs + MINUTE_MS) - xOf(selectedMinuteMs)),
+      Math.max(3 * pixel, xOf(selectedMinuteStartMs + MINUTE_MS) - xOf(selectedMinuteStartMs)),
       bbox.height,
     );
   }
@@ -198,7 +198,7 @@ function plotStyleOptions(
         size: 24,
         space: 45,
         grid: { show: false },
-        values: (_, ticks) => ticks.map((tick) => (tick % MINUTE_MS === 0 ? formatMinute(tick) : "")),
+        values: (_, ticks) => ticks.map((tick) => (tick % MINUTE_MS === 0 ? formatHourAndMinute(tick) : "")),
       },
       {
         ...axis,

@@ -5,7 +5,7 @@ import type { ShownEvent } from "../events/journal.ts";
 import { usePolling } from "../hooks.ts";
 import { MissingMemberDataWarnings } from "../missing-members.tsx";
 import { Chart } from "./chart.tsx";
-import { choosePeriod, CHART_RANGE_SECONDS, type Period } from "./period.ts";
+import { setChartPeriodInUrl, CHART_RANGE_SECONDS, type ChartPeriod } from "./period.ts";
 import { CHARTS, intervalStartTimes } from "./series.ts";
 import { memberName, type NamedMember } from "../../../health/naming.ts";
 
@@ -21,7 +21,7 @@ interface ChartsProps {
   readonly fallbackMemberNames: readonly NamedMember[];
   /** The titles of the charts to show. Default: all. */
   readonly titles?: readonly string[];
-  readonly period: Period;
+  readonly chartPeriod: ChartPeriod;
   readonly events: readonly ShownEvent[];
   /** Controls to show beside the range selector. */
   readonly children: ComponentChildren;
@@ -30,11 +30,11 @@ interface ChartsProps {
 export function Charts({
   fallbackMemberNames,
   titles,
-  period: { rangeLabel, selectedMinuteMs },
+  chartPeriod: { timeRangeLabel, selectedMinuteStartMs },
   events,
   children,
 }: ChartsProps) {
-  const seconds = CHART_RANGE_SECONDS.get(rangeLabel) ?? 0;
+  const seconds = CHART_RANGE_SECONDS.get(timeRangeLabel) ?? 0;
   const fetchSeries = async () => {
     const reply = await call<SeriesReply>("raftkv/Series", { seconds });
     const members = reply.members.map((member) => ({
@@ -44,23 +44,23 @@ export function Charts({
     return { ...reply, memberSeries: members, times: intervalStartTimes(reply, seconds) };
   };
   const pauseMs = Math.min(MAX_POLL_INTERVAL_MS, (1000 * seconds) / REFRESHES_PER_TIME_RANGE);
-  const { value: series, error } = usePolling(fetchSeries, pauseMs, rangeLabel);
+  const { value: series, error } = usePolling(fetchSeries, pauseMs, timeRangeLabel);
   const shown = Object.entries(CHARTS).filter(([title]) => titles?.includes(title) ?? true);
   return (
     <div class="stack">
       <div class="row period">
         <select
           aria-label="Range"
-          value={rangeLabel}
-          onChange={(event) => choosePeriod({ rangeLabel: event.currentTarget.value })}
+          value={timeRangeLabel}
+          onChange={(event) => setChartPeriodInUrl({ timeRangeLabel: event.currentTarget.value })}
         >
           {Array.from(CHART_RANGE_SECONDS.keys(), (name) => (
             <option value={name}>Last {name}</option>
           ))}
         </select>
         {children}
-        {selectedMinuteMs !== null && (
-          <button onClick={() => choosePeriod({ selectedMinuteMs: null })}>Now</button>
+        {selectedMinuteStartMs !== null && (
+          <button onClick={() => setChartPeriodInUrl({ selectedMinuteStartMs: null })}>Now</button>
         )}
       </div>
       {error !== null && <p class="warning small">The charts are not up to date. {error}</p>}
@@ -78,7 +78,7 @@ export function Charts({
                 title={title}
                 definition={kind}
                 events={events}
-                selectedMinuteMs={selectedMinuteMs}
+                selectedMinuteStartMs={selectedMinuteStartMs}
                 {...series}
               />
             ))}

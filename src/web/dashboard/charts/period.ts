@@ -10,27 +10,27 @@ export const CHART_RANGE_SECONDS: ReadonlyMap<string, number> = new Map([
   ["24h", 86_400],
 ]);
 
-export interface Period {
-  readonly rangeLabel: string;
+export interface ChartPeriod {
+  readonly timeRangeLabel: string;
   /** The start of the selected minute, or null to show the present. */
-  readonly selectedMinuteMs: number | null;
+  readonly selectedMinuteStartMs: number | null;
 }
 
-export function periodFromUrlHash(hash: string): Period {
+export function periodFromUrlHash(hash: string): ChartPeriod {
   const query = new URLSearchParams(hash.split("?")[1]);
   const range = query.get("range") ?? "";
   const atMs = Date.parse(query.get("at") ?? "");
   return {
-    rangeLabel: CHART_RANGE_SECONDS.has(range) ? range : "15m",
-    selectedMinuteMs: atMs > 0 ? atMs - (atMs % MINUTE_MS) : null,
+    timeRangeLabel: CHART_RANGE_SECONDS.has(range) ? range : "15m",
+    selectedMinuteStartMs: atMs > 0 ? atMs - (atMs % MINUTE_MS) : null,
   };
 }
 
-export function periodToUrlQuery({ rangeLabel, selectedMinuteMs }: Period): string {
-  return `?range=${rangeLabel}${selectedMinuteMs === null ? "" : `&at=${new Date(selectedMinuteMs).toISOString().slice(0, -8)}Z`}`;
+export function periodToUrlQuery({ timeRangeLabel, selectedMinuteStartMs }: ChartPeriod): string {
+  return `?range=${timeRangeLabel}${selectedMinuteStartMs === null ? "" : `&at=${new Date(selectedMinuteStartMs).toISOString().slice(0, -8)}Z`}`;
 }
 
-export function choosePeriod(change: Partial<Period>): void {
+export function setChartPeriodInUrl(change: Partial<ChartPeriod>): void {
   const view = location.hash.split("?")[0] || "#cluster";
   location.replace(view + periodToUrlQuery({ ...periodFromUrlHash(location.hash), ...change }));
 }

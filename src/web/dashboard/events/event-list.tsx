@@ -2,18 +2,18 @@ import { useState } from "preact/hooks";
 import { formatCount, formatEventTime } from "../format.ts";
 import type { PollResult } from "../hooks.ts";
 import { MissingMemberDataWarnings } from "../missing-members.tsx";
-import type { ShownJournal } from "./journal.ts";
+import type { JournalForDisplay } from "./journal.ts";
 
 const EVENTS_PER_PAGE = 100;
 
-export function EventsCard({ value: journal, error }: PollResult<ShownJournal>) {
+export function EventsCard({ value: journal, error }: PollResult<JournalForDisplay>) {
   const [search, setSearch] = useState("");
   const [limit, setLimit] = useState(EVENTS_PER_PAGE);
   const [showsWarnings, setShowsWarnings] = useState(false);
-  const { events = [], allEvents = [] } = journal ?? {};
-  const warnings = allEvents.length - events.length;
-  const found = (showsWarnings || search !== "" ? allEvents : events).filter(({ kind, text, detail }) =>
-    `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
+  const { events = [], eventsIncludingWarnings = [] } = journal ?? {};
+  const warnings = eventsIncludingWarnings.length - events.length;
+  const found = (showsWarnings || search !== "" ? eventsIncludingWarnings : events).filter(
+    ({ kind, text, detail }) => `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
   );
   return (
     <section class="card stack" aria-label="Events">

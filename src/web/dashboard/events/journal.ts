@@ -31,26 +31,26 @@ export interface ShownEvent extends JournalEvent {
   readonly detail: string;
 }
 
-export interface ShownJournal extends EventsReply {
+export interface JournalForDisplay extends EventsReply {
   /** All events except logged warnings, such as those about slow calls. Under load, the warnings would flood the list. */
   readonly events: readonly ShownEvent[];
-  readonly allEvents: readonly ShownEvent[];
+  readonly eventsIncludingWarnings: readonly ShownEvent[];
 }
 
 export function useJournal(
   { members }: ClusterStatus,
   { authEnabled, user }: ViewerRights,
-): PollResult<ShownJournal> {
+): PollResult<JournalForDisplay> {
   const state = members.map(({ server }) => `${server?.term} ${server?.role}`).join();
   const [settled, setSettled] = useState(state);
   useEffect(() => {
     const timer = setTimeout(() => setSettled(state), FAST_POLL_DURATION_MS);
     return () => clearTimeout(timer);
   }, [state]);
-  const fetchJournal = async (): Promise<ShownJournal> => {
+  const fetchJournal = async (): Promise<JournalForDisplay> => {
     const reply = await call<EventsReply>(authEnabled && user === "" ? "raftkv/Timeline" : "raftkv/Events");
     const all = reply.events.map((event) => toShownEvent(event, reply.members));
-    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), allEvents: all };
+    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), eventsIncludingWarnings: all };
   };
   return usePolling(fetchJournal, state === settled ? POLL_MS : FAST_POLL_MS, `${state} ${authEnabled}`);
 }

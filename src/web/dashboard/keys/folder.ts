@@ -7,7 +7,7 @@ import type {
   PrefixChild,
   KeyspaceSize,
   PrefixSizes,
-  SizesQuery,
+  PrefixSizesQuery,
 } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
 import { capitalizedMessage } from "../format.ts";
@@ -20,9 +20,9 @@ const MIN_REFRESH_DELAY_MS = 300;
  * The pause before a folder is fetched again, as a multiple of the last fetch's duration. A large folder that keeps
  * changing must not keep the leader busy.
  */
-const REFRESH_DELAY_TO_FETCH_RATIO = 10;
+const REFRESH_DELAY_IN_FETCH_DURATIONS = 10;
 
-export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;
+export type FolderQuery = Omit<PrefixSizesQuery, "separator" | "withoutDeleted">;
 
 export interface FolderEntry extends Pick<PrefixChild, "name" | "stem"> {
   readonly isFolder: boolean;
@@ -51,7 +51,7 @@ interface FolderState {
 }
 
 /** Loads a folder, and reloads it whenever the query changes or the loaded data is older than `revision`. */
-export function useFolder(query: FolderQuery, revision: number): Pick<FolderState, "folder" | "error"> {
+export function useKeyFolder(query: FolderQuery, revision: number): Pick<FolderState, "folder" | "error"> {
   const [loaded, setLoaded] = useState<FolderState>({
     folder: null,
     error: null,
@@ -72,7 +72,7 @@ export function useFolder(query: FolderQuery, revision: number): Pick<FolderStat
       const endMs = performance.now();
       const pauseMs =
         result.error === null
-          ? Math.max(MIN_REFRESH_DELAY_MS, REFRESH_DELAY_TO_FETCH_RATIO * (endMs - startMs))
+          ? Math.max(MIN_REFRESH_DELAY_MS, REFRESH_DELAY_IN_FETCH_DURATIONS * (endMs - startMs))
           : FETCH_RETRY_DELAY_MS;
       if (!attempt.signal.aborted) setLoaded({ ...result, queryJson: asked, nextAtMs: endMs + pauseMs });
     };
@@ -114,9 +114,9 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
     return { revision, keys: total.keys, total, entries, otherEntries: otherChildren };
   } catch (error) {
     if (!isUnimplemented(error)) throw error;
-    const { keys, totalKeyCount, readAtRevision } = await listKeys(range, limit);
+    const { keys, totalKeyCount, revisionWhenRead } = await listKeys(range, limit);
     return {
-      revision: readAtRevision,
+      revision: revisionWhenRead,
       keys: totalKeyCount,
       total: null,
       entries: keys.map(entryForPlainKey),

@@ -4,7 +4,7 @@ import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLeaseId, formatEventTime } from "../format.ts";
-import { keyRangeToJson, type Version } from "./store.ts";
+import { keyRangeToJson, type KeyAtRevision } from "./store.ts";
 import type { AsJson, ChangesReply, PastVersion, Stamp } from "../../../net/wire/wire.ts";
 
 const VERSIONS_PER_PAGE = 10;
@@ -13,11 +13,11 @@ const CHANGES_PER_SEARCH_PAGE = 1000;
 const MAX_PAGES_PER_SEARCH = 20;
 const MAX_DELETIONS_PER_SEARCH = 100;
 
-export interface StampedVersion extends Version {
+export interface StampedVersion extends KeyAtRevision {
   /** The time and author of the change; null if they are unknown. */
   readonly stamp: Stamp | null;
   /** The version before the change; null if the key did not exist, or if `isPreviousCompacted`. */
-  readonly previous: Version | null;
+  readonly previous: KeyAtRevision | null;
   readonly isPreviousCompacted: boolean;
 }
 
@@ -111,6 +111,9 @@ async function readPage(query: object): Promise<LoadedHistory> {
   return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision };
 }
 
-function versionFromJson(key: string, { revision, version, lease, value }: AsJson<PastVersion>): Version {
+function versionFromJson(
+  key: string,
+  { revision, version, lease, value }: AsJson<PastVersion>,
+): KeyAtRevision {
   return { key: atob(key), value: atob(value), revision, version, lease: lease || "0" };
 }

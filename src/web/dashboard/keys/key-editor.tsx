@@ -8,7 +8,7 @@ import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistoryPanel } from "./key-history.tsx";
 import { ObjectView } from "../kubernetes/object-view.tsx";
-import { fetchKey, writeKey, type KeyState, type Version } from "./store.ts";
+import { fetchKey, putOrDeleteKeyIfUnchanged, type KeyState, type KeyAtRevision } from "./store.ts";
 
 /** The content of the text field. */
 interface Draft {
@@ -16,7 +16,7 @@ interface Draft {
   readonly isBase64: boolean;
 }
 
-function draftFromVersion(source: Version | null): Draft {
+function draftFromVersion(source: KeyAtRevision | null): Draft {
   const value = source?.value ?? "";
   const text = editableText(value);
   return { text: text ?? btoa(value), isBase64: text === null };
@@ -34,22 +34,22 @@ function draftToBytes({ text, isBase64 }: Draft): ByteString {
  * Restores an old value, unless the key has changed since the page read it. If the key exists, it keeps its current
  * lease. If the key was deleted, it is attached to the restored version's lease.
  */
-async function restoreVersion({ key, value, lease }: Version, seen: KeyState): Promise<void> {
-  if (seen.current !== null) return writeKey(key, value, seen.current);
+async function restoreVersion({ key, value, lease }: KeyAtRevision, seen: KeyState): Promise<void> {
+  if (seen.current !== null) return putOrDeleteKeyIfUnchanged(key, value, seen.current);
   // Another client may have created and deleted the key since it was read. A transaction's comparison cannot detect
   // that, so check the key's history.
-  if (await hasChangedAfter(key, seen.readAtRevision)) {
+  if (await hasChangedAfter(key, seen.revisionWhenRead)) {
     throw new Error("Nothing was written: another client has changed the key.");
   }
   try {
-    await writeKey(key, value, null, lease);
+    await putOrDeleteKeyIfUnchanged(key, value, null, lease);
   } catch (cause) {
     if (!hasErrorName(cause, "leaseNotFound")) throw cause;
     const ended = `lease ${formatLeaseId(lease)} has ended`;
     if (!confirm(`The ${ended}. Restore the key without a lease, so that it never expires?`)) {
       throw new Error(`Nothing was written: the ${ended}.`, { cause });
     }
-    await writeKey(key, value, null);
+    await putOrDeleteKeyIfUnchanged(key, value, null);
   }
 }
 
@@ -79,7 +79,7 @@ export function KeyEditor({ keyName, latestModRevision, mayWrite, onWritten }: K
   const [draft, setDraft] = useState(draftFromVersion(null));
   const { isRunning, error, run } = useAction();
   const current = state?.current ?? null;
-  const isOutdated = !isRunning && state !== null && latestModRevision > state.readAtRevision;
+  const isOutdated = !isRunning && state !== null && latestModRevision > state.revisionWhenRead;
 
   const load = async (): Promise<void> => {
     const loaded = await fetchKey(keyName);
@@ -92,11 +92,13 @@ export function KeyEditor({ keyName, latestModRevision, mayWrite, onWritten }: K
     onWritten(keyName);
     await load();
   };
-  const save = async (): Promise<void> => change(writeKey(keyName, draftToBytes(draft), current));
+  const save = async (): Promise<void> =>
+    change(putOrDeleteKeyIfUnchanged(keyName, draftToBytes(draft), current));
   const remove = async (): Promise<void> => {
-    if (confirm(`Delete ${displayText(keyName)}?`)) await change(writeKey(keyName, null, current));
+    if (confirm(`Delete ${displayText(keyName)}?`))
+      await change(putOrDeleteKeyIfUnchanged(keyName, null, current));
   };
-  const restore = async (version: Version, seen: KeyState): Promise<void> => {
+  const restore = async (version: KeyAtRevision, seen: KeyState): Promise<void> => {
     await restoreVersion(version, seen);
     onWritten(keyName);
     run(load);
@@ -155,7 +157,7 @@ export function KeyEditor({ keyName, latestModRevision, mayWrite, onWritten }: K
         <KeyHistoryPanel
           key={loads}
           keyName={keyName}
-          readAtRevision={state.readAtRevision}
+          revisionWhenRead={state.revisionWhenRead}
           onRestore={mayWrite ? (version) => restore(version, state) : null}
         />
       )}
@@ -163,7 +165,7 @@ export function KeyEditor({ keyName, latestModRevision, mayWrite, onWritten }: K
   );
 }
 
-function describeVersion(shown: Version | null): string {
+function describeVersion(shown: KeyAtRevision | null): string {
   if (shown === null) return "This key does not exist.";
   const { version, revision, value, lease } = shown;
   const facts = `Version ${formatCount(version)} · revision ${formatCount(revision)} · ${formatSize(value.length)}`;
@@ -184,7 +186,7 @@ export function NewKeyForm({ prefix, onDone }: NewKeyFormProps) {
   const submit = (event: Event): void => {
     event.preventDefault();
     run(async () => {
-      await writeKey(toUtf8ByteString(key), toUtf8ByteString(value), null);
+      await putOrDeleteKeyIfUnchanged(toUtf8ByteString(key), toUtf8ByteString(value), null);
       onDone(toUtf8ByteString(key));
     });
   };

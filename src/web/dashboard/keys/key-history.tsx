@@ -8,22 +8,22 @@ import { describeStamp, fetchKeyHistory, type LoadedHistory, type StampedVersion
 import { useAction } from "../hooks.ts";
 import { ObjectView } from "../kubernetes/object-view.tsx";
 import { formatObjectsForDiff, valueSummary } from "../kubernetes/stored-object.ts";
-import type { Version } from "./store.ts";
+import type { KeyAtRevision } from "./store.ts";
 
 interface KeyHistoryProps {
   readonly keyName: ByteString;
   /** The revision at which the editor read the key. Later changes are not listed, so that the list matches the editor. */
-  readonly readAtRevision: number;
+  readonly revisionWhenRead: number;
   /** Restores an old version; null if the user may not write the key. */
-  readonly onRestore: ((version: Version) => Promise<void>) | null;
+  readonly onRestore: ((version: KeyAtRevision) => Promise<void>) | null;
 }
 
-export function KeyHistoryPanel({ keyName, readAtRevision, onRestore }: KeyHistoryProps) {
+export function KeyHistoryPanel({ keyName, revisionWhenRead, onRestore }: KeyHistoryProps) {
   const [history, setHistory] = useState<LoadedHistory | null>(null);
   const [selected, setSelected] = useState<StampedVersion | null>(null);
   const { isRunning, error, run } = useAction();
   const loadMore = (): void =>
-    run(async () => setHistory(await fetchKeyHistory(keyName, readAtRevision, history)));
+    run(async () => setHistory(await fetchKeyHistory(keyName, revisionWhenRead, history)));
   useLayoutEffect(loadMore, []);
   const changes = history?.changes ?? [];
 
@@ -91,7 +91,7 @@ interface VersionComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
 
 /** Shows the diff between a version of a key and its previous version. The user can pick a different version to compare with. */
 function VersionComparison({ selectedVersion, loadedVersions, onRestore }: VersionComparisonProps) {
-  const [other, setOther] = useState<Version | null>(null);
+  const [other, setOther] = useState<KeyAtRevision | null>(null);
   const { isRunning, error, run } = useAction();
   const others = loadedVersions.filter((each) => each !== selectedVersion && each.version > 0);
   const base = other ?? selectedVersion.previous;
@@ -142,7 +142,13 @@ function VersionComparison({ selectedVersion, loadedVersions, onRestore }: Versi
 }
 
 /** Shows the diff between two versions. `older` is null if the key did not exist. */
-function VersionDiff({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
+function VersionDiff({
+  older,
+  newer,
+}: {
+  readonly older: KeyAtRevision | null;
+  readonly newer: KeyAtRevision;
+}) {
   const [parts, isByFields] = useMemo(() => {
     const values = [older?.value ?? "", newer.value] as const;
     const outlines = formatObjectsForDiff(...values);
@@ -164,7 +170,7 @@ function VersionDiff({ older, newer }: { readonly older: Version | null; readonl
   );
 }
 
-function describeComparedVersion(side: Version | null): string {
+function describeComparedVersion(side: KeyAtRevision | null): string {
   if (side === null) return "no key";
   const content = side.version === 0 ? "deleted" : formatSize(side.value.length);
   return `revision ${formatCount(side.revision)} (${content})`;
@@ -179,7 +185,7 @@ function renderDiffPart({ kind, text }: DifferencePart) {
 }
 
 /** Shows a whole value in a collapsed section. It is rendered only when opened, because a value can be megabytes long. */
-function FullValueView({ version: { value, revision } }: { readonly version: Version }) {
+function FullValueView({ version: { value, revision } }: { readonly version: KeyAtRevision }) {
   const [isOpen, setOpen] = useState(false);
   const text = useMemo(() => editableText(value), [value]);
   const title = `All of revision ${formatCount(revision)}${text === null ? ", in base64" : ""}`;

@@ -2,7 +2,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { toUtf8ByteString } from "../format.ts";
 
-export interface KeyLink {
+export interface KeysViewUrlState {
   readonly search: ByteString;
   readonly match: "prefix" | "containing";
   /** The key that is open in the editor; null if none is. */
@@ -13,7 +13,7 @@ export interface KeyLink {
  * Returns the URL fragment for a link. Each byte is escaped separately, because keys need not be UTF-8. Trailing
  * punctuation is escaped too, because chat programs cut it off links.
  */
-export function keyLinkToUrlHash({ search, match, key }: KeyLink): string {
+export function keysViewStateToUrlHash({ search, match, key }: KeysViewUrlState): string {
   const fields = [
     ...(search === "" && match === "prefix" ? [] : [`${match}=${percentEncode(search)}`]),
     ...(key === null ? [] : [`key=${percentEncode(key)}`]),
@@ -21,7 +21,7 @@ export function keyLinkToUrlHash({ search, match, key }: KeyLink): string {
   return fields.length === 0 ? "#keys" : `#keys?${fields.join("&")}`;
 }
 
-export function keyLinkFromUrlHash(hash: string): KeyLink {
+export function keysViewStateFromUrlHash(hash: string): KeysViewUrlState {
   const field = (name: string): ByteString | null => {
     const text = new RegExp(`[?&]${name}=([^&]*)`).exec(hash)?.[1];
     return text === undefined ? null : percentDecode(text);

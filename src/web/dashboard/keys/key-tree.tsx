@@ -2,13 +2,13 @@ import { useContext, useEffect, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import {
-  DEFAULT_LISTED_CHILDREN,
-  MAX_LISTED_CHILDREN,
+  DEFAULT_PREFIX_CHILD_COUNT,
+  MAX_PREFIX_CHILD_COUNT,
   type KeyspaceSize,
 } from "../../../engine/kv/sizes/size-types.ts";
 import { OutageReasonContext, BackgroundErrorAlert } from "../alert.tsx";
 import { formatCount, formatKeyCount, preview, displayText } from "../format.ts";
-import { useFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
+import { useKeyFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
 
 interface TreeProps {
   readonly query: Omit<FolderQuery, "limit">;
@@ -21,8 +21,8 @@ interface TreeProps {
 
 /** Shows the keys as a tree, with "/" as the folder separator. A folder is loaded when it is opened. */
 export function KeyTree(tree: TreeProps) {
-  const [limit, setLimit] = useState(DEFAULT_LISTED_CHILDREN);
-  const { folder, error } = useFolder({ ...tree.query, limit }, tree.newestSeenRevision);
+  const [limit, setLimit] = useState(DEFAULT_PREFIX_CHILD_COUNT);
+  const { folder, error } = useKeyFolder({ ...tree.query, limit }, tree.newestSeenRevision);
   if (folder === null) return <LoadingOrError error={error ?? tree.watchError} />;
   const { keys, total } = folder;
   return (
@@ -47,7 +47,7 @@ export function KeyTree(tree: TreeProps) {
             </>
           )}
         </p>
-        <Entries
+        <FolderEntryList
           treeProps={tree}
           folder={folder}
           parentPrefix=""
@@ -66,13 +66,13 @@ function LoadingOrError({ error }: { readonly error: string | null }) {
 }
 
 function ExpandedFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefix: ByteString }) {
-  const [limit, setLimit] = useState(DEFAULT_LISTED_CHILDREN);
-  const { folder, error } = useFolder({ ...tree.query, prefix, limit }, tree.newestSeenRevision);
+  const [limit, setLimit] = useState(DEFAULT_PREFIX_CHILD_COUNT);
+  const { folder, error } = useKeyFolder({ ...tree.query, prefix, limit }, tree.newestSeenRevision);
   return (
     <div class="tree-level">
       {(folder === null || error !== null) && <LoadingOrError error={error} />}
       {folder !== null && (
-        <Entries
+        <FolderEntryList
           treeProps={tree}
           folder={folder}
           parentPrefix={prefix}
@@ -84,7 +84,7 @@ function ExpandedFolder({ tree, prefix }: { readonly tree: TreeProps; readonly p
   );
 }
 
-interface EntriesProps {
+interface FolderEntryListProps {
   readonly treeProps: TreeProps;
   readonly folder: Folder;
   /** The prefix that the parent folder's row already shows. It is cut from the entries' names. */
@@ -93,10 +93,16 @@ interface EntriesProps {
   readonly onMaxEntriesChange: (limit: number) => void;
 }
 
-function Entries({ treeProps, folder, parentPrefix, maxEntries, onMaxEntriesChange }: EntriesProps) {
+function FolderEntryList({
+  treeProps,
+  folder,
+  parentPrefix,
+  maxEntries,
+  onMaxEntriesChange,
+}: FolderEntryListProps) {
   const { entries, otherEntries } = folder;
   // With very long names, the server returns fewer entries than `limit`. A higher limit would then not help.
-  const canGrow = maxEntries < MAX_LISTED_CHILDREN && entries.length >= maxEntries;
+  const canGrow = maxEntries < MAX_PREFIX_CHILD_COUNT && entries.length >= maxEntries;
   return (
     <>
       <ul>
@@ -113,7 +119,7 @@ function Entries({ treeProps, folder, parentPrefix, maxEntries, onMaxEntriesChan
       {otherEntries > 0 && (
         <p class="row muted small tree-more">
           {canGrow && (
-            <button onClick={() => onMaxEntriesChange(Math.min(MAX_LISTED_CHILDREN, 2 * maxEntries))}>
+            <button onClick={() => onMaxEntriesChange(Math.min(MAX_PREFIX_CHILD_COUNT, 2 * maxEntries))}>
               Show more
             </button>
           )}
@@ -124,7 +130,7 @@ function Entries({ treeProps, folder, parentPrefix, maxEntries, onMaxEntriesChan
   );
 }
 
-interface RowProps extends Pick<EntriesProps, "treeProps" | "folder" | "parentPrefix"> {
+interface RowProps extends Pick<FolderEntryListProps, "treeProps" | "folder" | "parentPrefix"> {
   readonly entry: FolderEntry;
 }
 

@@ -7,7 +7,7 @@ import {
   isInRange,
   prefixKeyRange,
   onlyKeyOf,
-  singleKey,
+  singleKeyRange,
   type KeyRange,
 } from "../../../engine/kv/key-range.ts";
 import { OutageReasonContext } from "../alert.tsx";
@@ -16,7 +16,7 @@ import { DeletedKeys } from "./deleted-keys.tsx";
 import { editableText, formatCount, displayText, toUtf8ByteString } from "../format.ts";
 import { useRerenderOnEvent } from "../hooks.ts";
 import { KeyEditor, NewKeyForm } from "./key-editor.tsx";
-import { keyLinkToUrlHash, keyLinkFromUrlHash, type KeyLink } from "./key-link.ts";
+import { keysViewStateToUrlHash, keysViewStateFromUrlHash, type KeysViewUrlState } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
 import { MAX_CHANGES_PER_SECOND, useLiveChanges, type ChangePreview } from "./live-keys.ts";
 
@@ -33,7 +33,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
   const scopes = permissions.filter(({ access }) => access !== "write").map(({ range }) => range);
   const [chosen, setChosen] = useState(0);
   useRerenderOnEvent(window, "hashchange");
-  const link = keyLinkFromUrlHash(location.hash);
+  const link = keysViewStateFromUrlHash(location.hash);
   const isLinked = (range?: KeyRange): boolean =>
     range !== undefined && link.key !== null && isInRange(link.key, range);
   const scope = [scopes[chosen], ...scopes].find(isLinked) ?? scopes[chosen] ?? scopes[0];
@@ -60,7 +60,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
             <select
               onChange={(event) => {
                 setChosen(event.currentTarget.selectedIndex);
-                location.hash = keyLinkToUrlHash({ ...link, key: null });
+                location.hash = keysViewStateToUrlHash({ ...link, key: null });
               }}
             >
               {scopes.map((each) => (
@@ -71,24 +71,24 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: V
         )}
       </div>
       <KeyBrowser
-        link={link}
+        urlState={link}
         readableRange={scope}
         mayCreateKeys={permissions.some(({ access }) => access !== "read")}
-        mayWrite={(key) => writable.covers(singleKey(key))}
+        mayWrite={(key) => writable.covers(singleKeyRange(key))}
       />
     </>
   );
 }
 
 interface KeyBrowserProps {
-  readonly link: KeyLink;
+  readonly urlState: KeysViewUrlState;
   readonly readableRange: KeyRange;
   readonly mayCreateKeys: boolean;
   readonly mayWrite: (key: ByteString) => boolean;
 }
 
-function KeyBrowser({ link, readableRange, mayCreateKeys, mayWrite }: KeyBrowserProps) {
-  const { search, match, key: selected } = link;
+function KeyBrowser({ urlState, readableRange, mayCreateKeys, mayWrite }: KeyBrowserProps) {
+  const { search, match, key: selected } = urlState;
   const [prefix, containing] = match === "prefix" ? [search, ""] : ["", search];
   const [isCreating, setCreating] = useState(false);
   const [byName, setByName] = useState(true);
@@ -101,15 +101,15 @@ function KeyBrowser({ link, readableRange, mayCreateKeys, mayWrite }: KeyBrowser
   const range = intersection(readableRange, prefixKeyRange(prefix));
   const { newestSeenRevision, changes, error } = useLiveChanges({
     range,
-    isLive,
-    reloadCount: reloads,
+    shouldWatchChanges: isLive,
+    reloadTrigger: reloads,
     onTooManyChanges: () => setWatch("flooded"),
   });
   useEffect(() => setCreating(false), [selected]);
 
   const select = (key: ByteString | null): void => {
     setCreating(false);
-    location.hash = keyLinkToUrlHash({ ...keyLinkFromUrlHash(location.hash), key });
+    location.hash = keysViewStateToUrlHash({ ...keysViewStateFromUrlHash(location.hash), key });
   };
   const onWritten = (key: ByteString | null): void => {
     select(key);
@@ -121,7 +121,7 @@ function KeyBrowser({ link, readableRange, mayCreateKeys, mayWrite }: KeyBrowser
     <>
       <div class="columns">
         <section class="card stack" aria-label="Keys">
-          <KeySearchField link={link} />
+          <KeySearchField link={urlState} />
           <div class="row">
             <select
               aria-label="Order"
@@ -183,7 +183,7 @@ function KeyBrowser({ link, readableRange, mayCreateKeys, mayWrite }: KeyBrowser
  * The search field. It replaces the URL instead of adding to the browser's history, so that "back" does not undo single
  * letters.
  */
-function KeySearchField({ link: { search, match } }: { readonly link: KeyLink }) {
+function KeySearchField({ link: { search, match } }: { readonly link: KeysViewUrlState }) {
   const [typed, setTyped] = useState<string | null>(null);
   useEffect(() => {
     if (typed === null) return undefined;
@@ -216,8 +216,8 @@ function KeySearchField({ link: { search, match } }: { readonly link: KeyLink })
   );
 }
 
-function updateUrlHash(change: Partial<KeyLink>): void {
-  location.replace(keyLinkToUrlHash({ ...keyLinkFromUrlHash(location.hash), ...change }));
+function updateUrlHash(change: Partial<KeysViewUrlState>): void {
+  location.replace(keysViewStateToUrlHash({ ...keysViewStateFromUrlHash(location.hash), ...change }));
 }
 
 interface LiveChangesCardProps {

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { capitalizedMessage } from "../format.ts";
 import { valueSummary } from "../kubernetes/stored-object.ts";
-import { listKeys, watchKeys, type Version } from "./store.ts";
+import { listKeys, watchKeys, type KeyAtRevision } from "./store.ts";
 
 const MAX_LISTED_CHANGES = 100;
 const WATCH_RETRY_DELAY_MS = 2000;
@@ -15,7 +15,7 @@ const RENDER_DELAY_MS = 50;
  */
 export const MAX_CHANGES_PER_SECOND = 500;
 
-export interface ChangePreview extends Pick<Version, "key" | "revision" | "version"> {
+export interface ChangePreview extends Pick<KeyAtRevision, "key" | "revision" | "version"> {
   readonly preview: string;
 }
 
@@ -29,17 +29,17 @@ interface LiveChanges {
 
 interface LiveChangesOptions {
   readonly range: KeyRange;
-  readonly isLive: boolean;
+  readonly shouldWatchChanges: boolean;
   /** The caller increments this counter to make the hook read the store's current revision again, and restart its watch. */
-  readonly reloadCount: number;
+  readonly reloadTrigger: number;
   readonly onTooManyChanges: () => void;
 }
 
 /** Watches a range. After a failure, it starts again at the present revision. */
 export function useLiveChanges({
   range,
-  isLive,
-  reloadCount,
+  shouldWatchChanges,
+  reloadTrigger,
   onTooManyChanges,
 }: LiveChangesOptions): LiveChanges {
   const [state, setState] = useState<LiveChanges>({ newestSeenRevision: null, changes: [], error: null });
@@ -49,21 +49,21 @@ export function useLiveChanges({
 
     const follow = async (signal: AbortSignal): Promise<void> => {
       if (isEmptyRange(range)) return setState({ newestSeenRevision: 0, changes, error: null });
-      let { readAtRevision } = await listKeys(range, 1);
+      let { revisionWhenRead } = await listKeys(range, 1);
       let rendering: number | null = null;
       const render = (): void => {
         rendering = null;
-        if (!signal.aborted) setState({ newestSeenRevision: readAtRevision, changes, error: null });
+        if (!signal.aborted) setState({ newestSeenRevision: revisionWhenRead, changes, error: null });
       };
       render();
-      if (!isLive) return;
+      if (!shouldWatchChanges) return;
       let second = { endMs: 0, changes: 0 };
-      for await (const change of watchKeys(range, readAtRevision, signal)) {
+      for await (const change of watchKeys(range, revisionWhenRead, signal)) {
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
         if (++second.changes > MAX_CHANGES_PER_SECOND) break;
         const { value, ...rest } = change;
         changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_LISTED_CHANGES);
-        readAtRevision = change.revision;
+        revisionWhenRead = change.revision;
         rendering ??= window.setTimeout(render, RENDER_DELAY_MS);
       }
       render();
@@ -85,6 +85,6 @@ export function useLiveChanges({
       clearTimeout(timer);
       attempt.abort();
     };
-  }, [range.start, range.end, isLive, reloadCount]);
+  }, [range.start, range.end, shouldWatchChanges, reloadTrigger]);
   return state;
 }

@@ -2,10 +2,10 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { hasErrorName } from "../../../client-core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
-import { call, post, callWrite } from "../api.ts";
+import { call, post, sendWriteRequest } from "../api.ts";
 
 /** A key at one revision. */
-export interface Version {
+export interface KeyAtRevision {
   readonly key: ByteString;
   readonly value: ByteString;
   readonly revision: number;
@@ -20,7 +20,7 @@ interface KeyListing {
   readonly keys: readonly ByteString[];
   /** The number of keys in the whole range. */
   readonly totalKeyCount: number;
-  readonly readAtRevision: number;
+  readonly revisionWhenRead: number;
 }
 
 type KeyValueJson = Partial<Record<"key" | "value" | "mod_revision" | "version" | "lease", string>>;
@@ -49,36 +49,36 @@ export async function listKeys(range: KeyRange, limit: number): Promise<KeyListi
   return {
     keys: kvs.map(({ key = "" }) => atob(key)),
     totalKeyCount: Number(count),
-    readAtRevision: Number(header.revision),
+    revisionWhenRead: Number(header.revision),
   };
 }
 
 export interface KeyState {
   /** The key's current version; null if it does not exist. */
-  readonly current: Version | null;
+  readonly current: KeyAtRevision | null;
   /** The store's revision at the time of the read. */
-  readonly readAtRevision: number;
+  readonly revisionWhenRead: number;
 }
 
 export async function fetchKey(key: ByteString): Promise<KeyState> {
   const { header, kvs = [] } = await readRange({ key: btoa(key) });
-  return { current: kvs.map(versionFromJson)[0] ?? null, readAtRevision: Number(header.revision) };
+  return { current: kvs.map(versionFromJson)[0] ?? null, revisionWhenRead: Number(header.revision) };
 }
 
 /**
  * Puts a key, or deletes it if `value` is null. Rejects if the key has changed since the version `seen`, which is null
  * for a key that did not exist. By default the key keeps its lease.
  */
-export async function writeKey(
+export async function putOrDeleteKeyIfUnchanged(
   name: ByteString,
   value: ByteString | null,
-  seen: Version | null,
+  seen: KeyAtRevision | null,
   lease: string = seen?.lease ?? "0",
 ): Promise<void> {
   const key = btoa(name);
   const operation =
     value === null ? { request_delete_range: { key } } : { request_put: { key, value: btoa(value), lease } };
-  const { succeeded = false } = await callWrite<{ readonly succeeded?: boolean }>("kv/txn", {
+  const { succeeded = false } = await sendWriteRequest<{ readonly succeeded?: boolean }>("kv/txn", {
     compare: [{ key, target: "MOD", mod_revision: seen?.revision ?? 0 }],
     success: [operation],
   });
@@ -93,7 +93,7 @@ export async function* watchKeys(
   range: KeyRange,
   revision: number,
   signal: AbortSignal,
-): AsyncGenerator<Version> {
+): AsyncGenerator<KeyAtRevision> {
   const request = { ...keyRangeToJson(range), start_revision: revision + 1, fragment: true };
   const { body } = await post("watch", { create_request: request }, signal);
   const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
@@ -123,7 +123,7 @@ function versionFromJson({
   mod_revision,
   version = "0",
   lease = "0",
-}: KeyValueJson): Version {
+}: KeyValueJson): KeyAtRevision {
   return {
     key: atob(key),
     value: atob(value),

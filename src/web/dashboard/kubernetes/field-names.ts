@@ -12,7 +12,7 @@ export interface FieldSchema {
   readonly [number: number]: string | readonly [name: string, shape: KubernetesFieldType];
 }
 
-const METADATA: FieldSchema = {
+const METADATA_SCHEMA: FieldSchema = {
   1: "name",
   2: "generateName",
   3: "namespace",
@@ -29,9 +29,9 @@ const METADATA: FieldSchema = {
 };
 
 /** The fields shared by all Kubernetes kinds. */
-export const COMMON_FIELDS: FieldSchema = { 1: ["metadata", METADATA] };
+export const COMMON_FIELDS: FieldSchema = { 1: ["metadata", METADATA_SCHEMA] };
 
-const CONTAINER: FieldSchema = {
+const CONTAINER_SCHEMA: FieldSchema = {
   1: "name",
   2: "image",
   3: "command",
@@ -45,9 +45,9 @@ const CONTAINER: FieldSchema = {
   20: "terminationMessagePolicy",
 };
 
-const POD_SPEC: FieldSchema = {
+const POD_SPEC_SCHEMA: FieldSchema = {
   1: ["volumes", { 1: "name" }],
-  2: ["containers", CONTAINER],
+  2: ["containers", CONTAINER_SCHEMA],
   3: "restartPolicy",
   4: "terminationGracePeriodSeconds",
   6: "dnsPolicy",
@@ -56,7 +56,7 @@ const POD_SPEC: FieldSchema = {
   10: "nodeName",
   11: ["hostNetwork", "boolean"],
   19: "schedulerName",
-  20: ["initContainers", CONTAINER],
+  20: ["initContainers", CONTAINER_SCHEMA],
   22: ["tolerations", { 1: "key", 2: "operator", 3: "value", 4: "effect", 5: "tolerationSeconds" }],
   24: "priorityClassName",
   25: "priority",
@@ -64,7 +64,7 @@ const POD_SPEC: FieldSchema = {
   31: "preemptionPolicy",
 };
 
-const STATUS_CONDITION_FIELDS: FieldSchema = {
+const STATUS_CONDITION_SCHEMA: FieldSchema = {
   1: "type",
   2: "status",
   4: ["lastTransitionTime", "time"],
@@ -72,9 +72,9 @@ const STATUS_CONDITION_FIELDS: FieldSchema = {
   6: "message",
 };
 
-const POD_STATUS: FieldSchema = {
+const POD_STATUS_SCHEMA: FieldSchema = {
   1: "phase",
-  2: ["conditions", STATUS_CONDITION_FIELDS],
+  2: ["conditions", STATUS_CONDITION_SCHEMA],
   3: "message",
   4: "reason",
   5: "hostIP",
@@ -85,12 +85,12 @@ const POD_STATUS: FieldSchema = {
 };
 
 const SELECTOR_FIELD = ["selector", { 1: ["matchLabels", "map"] }] as const;
-const POD_TEMPLATE_FIELD = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC] }] as const;
-const REPLICA_SET_SPEC: FieldSchema = { 1: "replicas", 2: SELECTOR_FIELD, 3: POD_TEMPLATE_FIELD };
+const POD_TEMPLATE_FIELD = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC_SCHEMA] }] as const;
+const REPLICA_SET_SPEC_SCHEMA: FieldSchema = { 1: "replicas", 2: SELECTOR_FIELD, 3: POD_TEMPLATE_FIELD };
 
 /** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
 export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, FieldSchema>([
-  ["v1 Pod", { 2: ["spec", POD_SPEC], 3: ["status", POD_STATUS] }],
+  ["v1 Pod", { 2: ["spec", POD_SPEC_SCHEMA], 3: ["status", POD_STATUS_SCHEMA] }],
   ["v1 ConfigMap", { 2: ["data", "map"], 3: ["binaryData", "map"], 4: ["immutable", "boolean"] }],
   ["v1 Secret", { 2: ["data", "map"], 3: "type", 4: ["stringData", "map"], 5: ["immutable", "boolean"] }],
   ["v1 Namespace", { 2: ["spec", { 1: "finalizers" }], 3: ["status", { 1: "phase" }] }],
@@ -125,7 +125,7 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
         {
           1: ["capacity", "quantities"],
           2: ["allocatable", "quantities"],
-          4: ["conditions", STATUS_CONDITION_FIELDS],
+          4: ["conditions", STATUS_CONDITION_SCHEMA],
           5: ["addresses", { 1: "type", 2: "address" }],
         },
       ],
@@ -151,7 +151,7 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
       2: [
         "spec",
         {
-          ...REPLICA_SET_SPEC,
+          ...REPLICA_SET_SPEC_SCHEMA,
           4: ["strategy", { 1: "type" }],
           6: "revisionHistoryLimit",
           9: "progressDeadlineSeconds",
@@ -171,11 +171,11 @@ export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, 
   ],
   [
     "apps/v1 ReplicaSet",
-    { 2: ["spec", REPLICA_SET_SPEC], 3: ["status", { 1: "replicas", 4: "readyReplicas" }] },
+    { 2: ["spec", REPLICA_SET_SPEC_SCHEMA], 3: ["status", { 1: "replicas", 4: "readyReplicas" }] },
   ],
   [
     "apps/v1 StatefulSet",
-    { 2: ["spec", REPLICA_SET_SPEC], 3: ["status", { 2: "replicas", 3: "readyReplicas" }] },
+    { 2: ["spec", REPLICA_SET_SPEC_SCHEMA], 3: ["status", { 2: "replicas", 3: "readyReplicas" }] },
   ],
   [
     "apps/v1 DaemonSet",

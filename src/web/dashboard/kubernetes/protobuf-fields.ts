@@ -78,13 +78,13 @@ export function protobufFields(message: ByteString, names: FieldSchema): readonl
     if (shape === "map" || shape === "quantities") {
       maps.add(number);
       const entries = fields.filter(([other]) => other === number);
-      result.push({ name, content: () => entries.map(([, entry]) => mapEntry(String(entry), shape)) });
+      result.push({ name, content: () => entries.map(([, entry]) => decodeMapEntry(String(entry), shape)) });
     } else result.push({ name, content: formatFieldValue(value, shape) });
   }
   return isWellFormed ? result : [...result, { name: "(malformed)", content: "the rest cannot be read" }];
 }
 
-function mapEntry(entry: ByteString, shape: KubernetesFieldType): DisplayField {
+function decodeMapEntry(entry: ByteString, shape: KubernetesFieldType): DisplayField {
   const value = shape === "map" ? bytesAtFieldPath(entry, 2) : bytesAtFieldPath(entry, 2, 1);
   return { name: textOrSize(bytesAtFieldPath(entry, 1)), content: textOrSize(value) };
 }

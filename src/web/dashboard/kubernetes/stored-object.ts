@@ -42,7 +42,7 @@ export interface KubernetesValue {
 export function parseKubernetesValue(value: ByteString): KubernetesValue | null {
   if (value.startsWith("k8s\0")) return parseProtobufObject(value.slice(4));
   if (value.startsWith("k8s:enc:")) return parseEncryptedObject(value);
-  return /^\s*\{/.test(value) && value.includes('"kind"') ? parseJsonObject(value) : null;
+  return /^\s*\{/.test(value) && value.includes('"kind"') ? parseKubernetesJson(value) : null;
 }
 
 /** Returns a one-line summary of a value. It never includes the data of a Kubernetes Secret. */
@@ -101,7 +101,7 @@ function parseEncryptedObject(value: ByteString): KubernetesValue {
   };
 }
 
-function parseJsonObject(value: ByteString): KubernetesValue | null {
+function parseKubernetesJson(value: ByteString): KubernetesValue | null {
   let parsed: {
     apiVersion?: unknown;
     kind?: unknown;

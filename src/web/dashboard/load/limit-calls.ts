@@ -2,17 +2,17 @@
 import { formatSize, countLimitReader, sizeLimitReader } from "../../../base/config/amounts.ts";
 import {
   limitValidationError,
-  LIMIT_MEASURES,
-  type Limit,
+  LIMIT_KINDS,
+  type UsageLimit,
   type LimitSubject,
-  type LimitMeasure,
+  type LimitKind,
 } from "../../../engine/kv/limits.ts";
-import { call, callWrite } from "../api.ts";
+import { call, sendWriteRequest } from "../api.ts";
 import { formatCount, toUtf8ByteString } from "../format.ts";
 import { formatKeyOrUserName } from "./name.ts";
 import type { AsJson, Limit as WireLimit, LimitList, MeasureUse } from "../../../net/wire/wire.ts";
 
-export const MEASURE_LABELS: Readonly<Record<LimitMeasure, string>> = {
+export const MEASURE_LABELS: Readonly<Record<LimitKind, string>> = {
   keys: "Keys",
   bytes: "Bytes",
   writesPerSecond: "Writes per second",
@@ -22,17 +22,17 @@ export const MEASURE_LABELS: Readonly<Record<LimitMeasure, string>> = {
 };
 
 export interface LimitsWithUsage {
-  readonly limits: readonly { readonly limit: Limit; readonly uses: readonly MeasureUse[] }[];
+  readonly limits: readonly { readonly limit: UsageLimit; readonly uses: readonly MeasureUse[] }[];
   readonly silentMembers: readonly string[];
 }
 
 export async function fetchLimits(): Promise<LimitsWithUsage> {
   const { limits, silentMembers } = await call<AsJson<LimitList>>("raftkv/ListLimits");
-  return { limits: limits.map(({ limit, uses }) => ({ limit: limitOfJson(limit), uses })), silentMembers };
+  return { limits: limits.map(({ limit, uses }) => ({ limit: limitFromJson(limit), uses })), silentMembers };
 }
 
-function limitOfJson(json: AsJson<WireLimit>): Limit {
-  const measures = LIMIT_MEASURES.flatMap((measure) =>
+function limitFromJson(json: AsJson<WireLimit>): UsageLimit {
+  const measures = LIMIT_KINDS.flatMap((measure) =>
     typeof json[measure] === "number" ? [[measure, json[measure]] as const] : [],
   );
   const subject: LimitSubject =
@@ -51,31 +51,35 @@ function limitSubjectToJson({ scope, name }: LimitSubject): object {
   };
 }
 
-export async function saveLimit(limit: Limit): Promise<void> {
+export async function saveLimit(limit: UsageLimit): Promise<void> {
   const problem = limitValidationError(limit);
   if (problem !== null) throw new Error(`${problem}.`);
-  const measures = Object.fromEntries(LIMIT_MEASURES.map((measure) => [measure, limit[measure]]));
-  await callWrite("raftkv/SetLimit", { ...limitSubjectToJson(limit), ...measures, dryRun: limit.isDryRun });
+  const measures = Object.fromEntries(LIMIT_KINDS.map((measure) => [measure, limit[measure]]));
+  await sendWriteRequest("raftkv/SetLimit", {
+    ...limitSubjectToJson(limit),
+    ...measures,
+    dryRun: limit.isDryRun,
+  });
 }
 
 export async function dropLimit(subject: LimitSubject): Promise<void> {
-  await callWrite("raftkv/RemoveLimit", limitSubjectToJson(subject));
+  await sendWriteRequest("raftkv/RemoveLimit", limitSubjectToJson(subject));
 }
 
 export function describeSubject({ scope, name }: LimitSubject): string {
   return name === "" ? "all keys" : `the ${scope} ${formatKeyOrUserName(name)}`;
 }
 
-function isMeasuredInBytes(measure: LimitMeasure): boolean {
+function isMeasuredInBytes(measure: LimitKind): boolean {
   return /bytes/i.test(measure);
 }
 
-export function formatAmount(measure: LimitMeasure, amount: number): string {
+export function formatAmount(measure: LimitKind, amount: number): string {
   return isMeasuredInBytes(measure) ? formatSize(amount) : formatCount(amount);
 }
 
 /** Parses a number such as "200". A byte amount may have a unit, as in "20 MB" or "1.5GiB". */
-export function parseAmount(measure: LimitMeasure, text: string): number {
+export function parseAmount(measure: LimitKind, text: string): number {
   const amount = (isMeasuredInBytes(measure) ? sizeLimitReader : countLimitReader).read(text.trim());
   if (amount === null) {
     throw new Error(

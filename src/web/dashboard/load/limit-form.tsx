@@ -1,9 +1,9 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import {
   isSameSubject,
-  LIMIT_MEASURES,
-  RATE_MEASURES,
-  type Limit,
+  LIMIT_KINDS,
+  RATE_LIMIT_KINDS,
+  type UsageLimit,
   type LimitSubject,
 } from "../../../engine/kv/limits.ts";
 import { Alert } from "../alert.tsx";
@@ -15,7 +15,7 @@ import { describeSubject, MEASURE_LABELS, parseAmount, saveLimit } from "./limit
 interface LimitFormProps {
   /** The prefix or user that the form shows initially. */
   readonly initialSubject: LimitSubject;
-  readonly limits: readonly Limit[];
+  readonly limits: readonly UsageLimit[];
   readonly onClose: () => void;
 }
 
@@ -30,7 +30,7 @@ export function LimitForm({ initialSubject, limits, onClose }: LimitFormProps) {
     name: initialSubject.name,
   });
   const { isRunning, error, run } = useAction();
-  const measures = subject.scope === "user" ? RATE_MEASURES : LIMIT_MEASURES;
+  const measures = subject.scope === "user" ? RATE_LIMIT_KINDS : LIMIT_KINDS;
 
   const save = async (form: FormData): Promise<void> => {
     const amounts = measures.flatMap((measure) => {

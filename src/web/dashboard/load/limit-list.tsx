@@ -1,4 +1,4 @@
-import { LIMIT_MEASURES, subjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
+import { LIMIT_KINDS, limitSubjectId, type LimitSubject } from "../../../engine/kv/limits.ts";
 import { Alert, BackgroundErrorAlert } from "../alert.tsx";
 import { formatCount } from "../format.ts";
 import { useAction } from "../hooks.ts";
@@ -37,13 +37,13 @@ export function LimitsCard({ limitsWithUsage, listError, onEdit, onRemoved }: Li
       {limitsWithUsage !== null && limitsWithUsage.limits.length > 0 && (
         <ul class="lines">
           {limitsWithUsage.limits.map(({ limit, uses }) => (
-            <li key={subjectId(limit)}>
+            <li key={limitSubjectId(limit)}>
               <span class="grow">
                 <span class="line">
                   For <strong>{describeSubject(limit)}</strong>{" "}
                   {limit.isDryRun && <span class="badge muted">dry run</span>}
                 </span>
-                {LIMIT_MEASURES.map((measure) => {
+                {LIMIT_KINDS.map((measure) => {
                   const amount = limit[measure];
                   const { used = null, reached = 0 } = uses.find((use) => use.measure === measure) ?? {};
                   return amount === undefined ? null : (

@@ -3,7 +3,7 @@ import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { LoadFigures } from "../../../net/wire/wire.ts";
 import { formatCount, formatDuration, formatCompactNumber } from "../format.ts";
 import { formatKeyOrUserName } from "./name.ts";
-import type { LoadRow, TopLoadReport } from "./top.ts";
+import type { TopLoadRow, TopLoadReport } from "./top.ts";
 
 const COLUMN_FORMATTERS: Readonly<Record<string, (load: LoadFigures, seconds: number) => string>> = {
   "Calls/s": ({ calls }, seconds) => formatCompactNumber(calls / seconds),
@@ -18,7 +18,7 @@ const COLUMN_FORMATTERS: Readonly<Record<string, (load: LoadFigures, seconds: nu
 
 interface LoadTableProps {
   readonly title: "Clients" | "Hosts" | "Prefixes";
-  readonly rows: readonly LoadRow[];
+  readonly rows: readonly TopLoadRow[];
   readonly report: TopLoadReport;
   readonly onSetLimit: (subject: LimitSubject) => void;
 }

@@ -6,7 +6,7 @@ import type { ClusterStatus } from "../../../net/wire/wire.ts";
 import { Alert } from "../alert.tsx";
 import type { ViewerRights } from "../api.ts";
 import { Charts } from "../charts/charts.tsx";
-import { choosePeriod, type Period } from "../charts/period.ts";
+import { setChartPeriodInUrl, type ChartPeriod } from "../charts/period.ts";
 import { useJournal } from "../events/journal.ts";
 import { formatEventTime } from "../format.ts";
 import { usePolling } from "../hooks.ts";
@@ -23,7 +23,7 @@ const HISTORICAL_LOAD_POLL_MS = 15_000;
 interface LoadViewProps {
   readonly status: ClusterStatus;
   readonly rights: ViewerRights;
-  readonly period: Period;
+  readonly chartPeriod: ChartPeriod;
 }
 
 export function LoadView(props: LoadViewProps) {
@@ -36,34 +36,36 @@ export function LoadView(props: LoadViewProps) {
   );
 }
 
-function ClusterLoad({ status, rights, period }: LoadViewProps) {
+function ClusterLoad({ status, rights, chartPeriod }: LoadViewProps) {
   const { value: journal } = useJournal(status, rights);
   const { value: list, error: listError, refresh } = usePolling(fetchLimits, LIVE_LOAD_POLL_MS);
   const [edited, setEdited] = useState<LimitSubject | null>(null);
   const move = (minutes: number): void =>
-    choosePeriod({ selectedMinuteMs: (period.selectedMinuteMs ?? Date.now()) + minutes * MINUTE_MS });
+    setChartPeriodInUrl({
+      selectedMinuteStartMs: (chartPeriod.selectedMinuteStartMs ?? Date.now()) + minutes * MINUTE_MS,
+    });
   return (
     <>
       <h1>Load</h1>
       <Charts
         fallbackMemberNames={status.members}
         titles={["Calls", "CPU"]}
-        period={period}
+        chartPeriod={chartPeriod}
         events={journal?.events ?? []}
       >
-        <MinutePicker selectedMinuteMs={period.selectedMinuteMs} />
+        <MinutePicker selectedMinuteStartMs={chartPeriod.selectedMinuteStartMs} />
         <button aria-label="Previous minute" onClick={() => move(-1)}>
           ‹
         </button>
-        {period.selectedMinuteMs !== null && (
+        {chartPeriod.selectedMinuteStartMs !== null && (
           <button aria-label="Next minute" onClick={() => move(1)}>
             ›
           </button>
         )}
       </Charts>
       <TopLoadTables
-        key={period.selectedMinuteMs}
-        selectedMinuteMs={period.selectedMinuteMs}
+        key={chartPeriod.selectedMinuteStartMs}
+        selectedMinuteStartMs={chartPeriod.selectedMinuteStartMs}
         onSetLimit={setEdited}
       />
       <LimitsCard limitsWithUsage={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
@@ -82,18 +84,18 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
 }
 
 /**
- * An input for choosing a minute. Its value is set only when `selectedMinuteMs` changes, and not on every render. Otherwise each
+ * An input for choosing a minute. Its value is set only when `selectedMinuteStartMs` changes, and not on every render. Otherwise each
  * background refresh of the page would erase a half-typed time.
  */
-function MinutePicker({ selectedMinuteMs }: Pick<Period, "selectedMinuteMs">) {
+function MinutePicker({ selectedMinuteStartMs }: Pick<ChartPeriod, "selectedMinuteStartMs">) {
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => {
     if (field.current === null) return;
     field.current.valueAsNumber =
-      selectedMinuteMs === null
+      selectedMinuteStartMs === null
         ? NaN
-        : selectedMinuteMs - new Date(selectedMinuteMs).getTimezoneOffset() * MINUTE_MS;
-  }, [selectedMinuteMs]);
+        : selectedMinuteStartMs - new Date(selectedMinuteStartMs).getTimezoneOffset() * MINUTE_MS;
+  }, [selectedMinuteStartMs]);
   return (
     <input
       ref={field}
@@ -101,20 +103,20 @@ function MinutePicker({ selectedMinuteMs }: Pick<Period, "selectedMinuteMs">) {
       aria-label="Minute"
       onChange={(event) => {
         const timeMs = Date.parse(event.currentTarget.value);
-        if (timeMs > 0) choosePeriod({ selectedMinuteMs: timeMs });
+        if (timeMs > 0) setChartPeriodInUrl({ selectedMinuteStartMs: timeMs });
       }}
     />
   );
 }
 
-interface TopLoadTablesProps extends Pick<Period, "selectedMinuteMs"> {
+interface TopLoadTablesProps extends Pick<ChartPeriod, "selectedMinuteStartMs"> {
   readonly onSetLimit: (subject: LimitSubject) => void;
 }
 
-function TopLoadTables({ selectedMinuteMs, onSetLimit }: TopLoadTablesProps) {
+function TopLoadTables({ selectedMinuteStartMs, onSetLimit }: TopLoadTablesProps) {
   const { value: latest, error } = usePolling(
-    () => fetchTopLoad(selectedMinuteMs),
-    selectedMinuteMs === null ? LIVE_LOAD_POLL_MS : HISTORICAL_LOAD_POLL_MS,
+    () => fetchTopLoad(selectedMinuteStartMs),
+    selectedMinuteStartMs === null ? LIVE_LOAD_POLL_MS : HISTORICAL_LOAD_POLL_MS,
   );
   // The user can pause the tables to read or copy a row, because each poll reorders the rows.
   const [paused, setPaused] = useState<typeof latest>(null);
@@ -126,14 +128,14 @@ function TopLoadTables({ selectedMinuteMs, onSetLimit }: TopLoadTablesProps) {
       <div class="row">
         <p class="grow">
           <strong>
-            {selectedMinuteMs === null
+            {selectedMinuteStartMs === null
               ? `The last ${Math.round(top.windowSeconds)} s`
-              : `The minute from ${formatEventTime(selectedMinuteMs)}`}
+              : `The minute from ${formatEventTime(selectedMinuteStartMs)}`}
             :
           </strong>{" "}
           {perSecond(top.total.bytesIn)} in, {perSecond(top.total.bytesOut)} out. ~ marks an estimate.
         </p>
-        {selectedMinuteMs === null && (
+        {selectedMinuteStartMs === null && (
           <button onClick={() => setPaused(paused === null ? latest : null)}>
             {paused === null ? "Pause" : "Resume"} the tables
           </button>
@@ -142,8 +144,8 @@ function TopLoadTables({ selectedMinuteMs, onSetLimit }: TopLoadTablesProps) {
       <MissingMemberDataWarnings what="calls" members={top.members} />
       <LoadTable title="Prefixes" rows={top.prefixes} report={top} onSetLimit={onSetLimit} />
       <LoadTable title="Clients" rows={top.clients} report={top} onSetLimit={onSetLimit} />
-      {top.hosts.length > 1 && (
-        <LoadTable title="Hosts" rows={top.hosts} report={top} onSetLimit={onSetLimit} />
+      {top.clientHosts.length > 1 && (
+        <LoadTable title="Hosts" rows={top.clientHosts} report={top} onSetLimit={onSetLimit} />
       )}
     </>
   );

@@ -9,7 +9,7 @@ import { formatKeyOrUserName } from "./name.ts";
 const LIVE_LOAD_WINDOW_SECONDS = 5;
 const ROWS_PER_TABLE = 15;
 
-export interface LoadRow {
+export interface TopLoadRow {
   readonly name: string;
   readonly detail: string;
   readonly load: LoadFigures;
@@ -23,9 +23,9 @@ export interface LoadRow {
 export interface TopLoadReport extends Pick<TopReply, "total" | "members"> {
   /** The time that the figures cover. */
   readonly windowSeconds: number;
-  readonly clients: readonly LoadRow[];
-  readonly hosts: readonly LoadRow[];
-  readonly prefixes: readonly LoadRow[];
+  readonly clients: readonly TopLoadRow[];
+  readonly clientHosts: readonly TopLoadRow[];
+  readonly prefixes: readonly TopLoadRow[];
 }
 
 /** Fetches the load during the minute that starts at `atMs`, or during the last `LIVE_LOAD_WINDOW_SECONDS` if `atMs` is null. */
@@ -40,12 +40,12 @@ export async function fetchTopLoad(atMs: number | null): Promise<TopLoadReport> 
     total,
     members,
     clients: clients.map(clientRow),
-    hosts: hosts.map(clientRow),
+    clientHosts: hosts.map(clientRow),
     prefixes: prefixes.map(prefixRow),
   };
 }
 
-function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad>): LoadRow {
+function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad>): TopLoadRow {
   const host = address.includes(":") ? `[${address}]` : address;
   const name: ByteString = toUtf8ByteString(user);
   return {
@@ -57,7 +57,7 @@ function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad
   };
 }
 
-function prefixRow({ prefix, isRest, isNested, load }: AsJson<PrefixLoad>): LoadRow {
+function prefixRow({ prefix, isRest, isNested, load }: AsJson<PrefixLoad>): TopLoadRow {
   const name = atob(prefix);
   const detail = [
     isRest && "without the longer prefixes in this table",

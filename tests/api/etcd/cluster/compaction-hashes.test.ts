@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { CompactionHashes } from "../../../../src/api/etcd/cluster/compaction-hashes.ts";
+import { CompactedRevisionHashes } from "../../../../src/api/etcd/cluster/compaction-hashes.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { put } from "../../../engine/kv/command-arbitrary.ts";
 import { applyAll } from "../../../engine/kv/machines.ts";
 import { tidy } from "../../../engine/kv/stores.ts";
@@ -9,7 +9,7 @@ import { tidy } from "../../../engine/kv/stores.ts";
 function member(value: string = "v", clusterVersion: number = 4) {
   const machine = new KvStateMachine();
   machine.setInitialClusterVersion(clusterVersion);
-  const hashes = new CompactionHashes(machine, new TurnQueue());
+  const hashes = new CompactedRevisionHashes(machine, new FairScheduler());
   machine.onBeforeCompaction = (revision) => hashes.saveHashBeforeCompaction(revision, true);
   applyAll(
     machine,

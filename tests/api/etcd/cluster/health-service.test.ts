@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { call, closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -15,7 +15,7 @@ const [CHECK, WATCH] = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/
 longTest("the health service knows only the whole server, and Watch reports each change", async () => {
   let isServing = true;
   const { port } = await startServer(
-    Object.fromEntries(healthService(async () => isServing, new TurnQueue())),
+    Object.fromEntries(healthService(async () => isServing, new FairScheduler())),
   );
   const client = newClient(port);
   const watch = (service: string): (() => Promise<number | undefined>) => {

@@ -1,8 +1,8 @@
 import { afterEach, expect, test } from "bun:test";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { ChunkedMessage, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { ResponseHeaderEncoder } from "../../../../src/api/etcd/header.ts";
 import { txnRequestAtRevision } from "../../../../src/api/etcd/kv/repeated-read.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../../src/net/requests/request-limits.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
@@ -40,10 +40,10 @@ longTest.each([
       machine: machineAfter([
         { kind: "put", key: "k", value: "v".repeat(1_000_000), request: null, routed: null },
       ]),
-      headers: new ResponseHeaders("c", 0, () => 1),
-      queue: new TurnQueue(),
+      headerEncoder: new ResponseHeaderEncoder("c", 0, () => 1),
+      queue: new FairScheduler(),
       requestLimits: DEFAULT_REQUEST_LIMITS,
-      rights: { isAuthEnabled: false },
+      authorizer: { isAuthEnabled: false },
       clock: new VirtualClock(),
       access: {
         registerLeaderHandler: () => {},
@@ -64,7 +64,7 @@ longTest.each([
       markHandlerRunning() {},
       record: new CallRecord(),
       replenishWindow() {},
-      memory: { keepRequestMemory() {}, reserveForHandler: () => true },
+      memory: { keepRequestMemoryUntilHandlerRuns() {}, reserveForHandler: () => true },
       sendChunked: ({ byteLength }: ChunkedMessage) => (counts.long += Number(byteLength > 1_000_000)),
       end: () => (counts.ended += 1),
     };
@@ -84,10 +84,10 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
   const machine = machineAfter([put("k", "old")]);
   const context = {
     machine,
-    headers: new ResponseHeaders("c", 0, () => 1),
-    queue: new TurnQueue(),
+    headerEncoder: new ResponseHeaderEncoder("c", 0, () => 1),
+    queue: new FairScheduler(),
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights: { isAuthEnabled: false },
+    authorizer: { isAuthEnabled: false },
     clock: new VirtualClock(),
     access: { registerLeaderHandler: () => {}, prepareLinearizableRead: async () => {} },
   };
@@ -137,9 +137,9 @@ test.each<[string, Buffer, object | string]>([
   };
   const context = {
     machine: machineAfter([]),
-    queue: new TurnQueue(),
+    queue: new FairScheduler(),
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights: { isAuthEnabled: false },
+    authorizer: { isAuthEnabled: false },
     access,
   };
   const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
@@ -164,10 +164,10 @@ test.each([
   };
   const context = {
     machine: machineAfter([]),
-    headers: new ResponseHeaders("c", 0, () => 1),
-    queue: new TurnQueue(),
+    headerEncoder: new ResponseHeaderEncoder("c", 0, () => 1),
+    queue: new FairScheduler(),
     requestLimits: DEFAULT_REQUEST_LIMITS,
-    rights,
+    authorizer: rights,
     clock: new VirtualClock(),
     access: {
       registerLeaderHandler: () => {},

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { checkV1TransactionLimits } from "../../../../src/api/legacy/first-version-limits.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import {
   checkOpCountAndDuplicateKeys,
-  checkScansPerKey,
+  checkOverlappingScanLimit,
 } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { EVERY_KEY } from "../../../engine/kv/command-arbitrary.ts";
 import { longTest } from "../../../long-test.ts";
@@ -21,7 +21,7 @@ const put = (key: string): KvOperation => ({
 
 const remove = (start: string, end?: string | null): KvOperation => ({
   kind: "delete",
-  range: end === undefined ? singleKey(start) : { start, end },
+  range: end === undefined ? singleKeyRange(start) : { start, end },
   wantsFormer: false,
 });
 
@@ -104,7 +104,7 @@ const atFirstVersion = (each: TxnOperation): void => checkV1TransactionLimits(ne
 test.each<[string, KvOperation]>([
   ["deletions", remove("b", "c")],
   ["ranges", EVERY_KEY],
-  ["reads of an old version", { ...EVERY_KEY, range: singleKey("b"), revision: 2 }],
+  ["reads of an old version", { ...EVERY_KEY, range: singleKeyRange("b"), revision: 2 }],
   [
     "comparisons",
     {
@@ -114,7 +114,7 @@ test.each<[string, KvOperation]>([
   ],
 ])("I4: a transaction may scan a key 384 times, and 32 times at cluster version 1: %s", (_, scan) => {
   for (const [times, check] of [
-    [384, checkScansPerKey],
+    [384, checkOverlappingScanLimit],
     [32, atFirstVersion],
   ] as const) {
     const most = transaction([...Array<KvOperation>(times).fill(scan), remove("z", "a")]);
@@ -126,7 +126,7 @@ test.each<[string, KvOperation]>([
 test("adjacent ranges and single keys do not count as repeated scans", () => {
   const operations = [remove("a", "b"), remove("b", "c"), remove("b")];
   const all = operations.flatMap((operation) => Array<KvOperation>(32).fill(operation));
-  expect(() => checkScansPerKey(transaction(all), 32)).not.toThrow();
+  expect(() => checkOverlappingScanLimit(transaction(all), 32)).not.toThrow();
 });
 
 longTest("a raised limit admits a transaction of many operations, and still finds a repeated key", () => {

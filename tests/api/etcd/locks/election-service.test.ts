@@ -1,12 +1,12 @@
 /** The service Election by itself, on a store that the test controls. */
 import { afterEach, expect, test } from "bun:test";
 import { electionService } from "../../../../src/api/etcd/locks/election-service.ts";
-import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
+import { ResponseHeaderEncoder } from "../../../../src/api/etcd/header.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { put } from "../../../engine/kv/command-arbitrary.ts";
 import { applyAll } from "../../../engine/kv/machines.ts";
 import { closeAll, startServer } from "../../../net/grpc/serving.ts";
@@ -19,17 +19,17 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
   const machine = new KvStateMachine();
   const context = {
     machine,
-    hub: new WatchHub(machine),
-    queue: new TurnQueue(),
-    headers: new ResponseHeaders("cluster", 0, () => 1),
+    watchHub: new WatchHub(machine),
+    queue: new FairScheduler(),
+    headerEncoder: new ResponseHeaderEncoder("cluster", 0, () => 1),
     access: { prepareLinearizableRead: async () => {} },
-    rights: EVERY_RIGHT,
+    authorizer: EVERY_RIGHT,
   };
   const { port } = await startServer(Object.fromEntries(electionService(context as unknown as EtcdContext)));
   const client = new EtcdApi(`127.0.0.1:${port}`);
   using _ = { [Symbol.dispose]: () => client.close() };
   applyAll(machine, [put("e/1", "first")]);
-  context.hub.onEntriesApplied();
+  context.watchHub.onEntriesApplied();
   const leaders = client.observe("e");
   await leaders.next();
   for (const segment of machine.store.segments.all()) {
@@ -38,6 +38,6 @@ test("G6: an observer whose next leader has a damaged value gets a status", asyn
     };
   }
   applyAll(machine, [put("e/1", "second")]);
-  context.hub.onEntriesApplied();
+  context.watchHub.onEntriesApplied();
   expect(await failure(leaders.next())).toStartWith('14 the value of key "e/1" at revision');
 });

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import type { ServerStream } from "../../../../src/net/grpc/server/streaming-method.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
-import { waitUntilFirstInQueue } from "../../../../src/api/etcd/locks/queue.ts";
+import { joinLockQueueAndWaitUntilFirst } from "../../../../src/api/etcd/locks/queue.ts";
 
 test("L4: a server that is behind gives no lock to a client whose lease has ended meanwhile", async () => {
   const machine = new KvStateMachine();
@@ -29,8 +29,8 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   apply({ kind: "grantLease", lease: 2n, ttlSeconds: 10 });
   const stream = { signal: new AbortController().signal, call: {} } as ServerStream;
   const rights = { authorOf: () => "" };
-  const turn = waitUntilFirstInQueue(
-    { machine, hub, access, rights } as unknown as EtcdContext,
+  const turn = joinLockQueueAndWaitUntilFirst(
+    { machine, watchHub: hub, access, authorizer: rights } as unknown as EtcdContext,
     stream,
     "lock",
     2n,
@@ -38,6 +38,9 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   );
   await Bun.sleep(1);
   missing.push({ kind: "revokeLease", lease: 2n });
-  apply({ kind: "operation", operation: { kind: "delete", range: singleKey("lock/1"), wantsFormer: false } });
+  apply({
+    kind: "operation",
+    operation: { kind: "delete", range: singleKeyRange("lock/1"), wantsFormer: false },
+  });
   expect(await turn).toBeNull();
 });

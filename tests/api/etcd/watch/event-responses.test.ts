@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
-import type { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
+import type { ResponseHeaderEncoder } from "../../../../src/api/etcd/header.ts";
 import { WatchResponseEncoder } from "../../../../src/api/etcd/watch/event-responses.ts";
 import type { CreateWatchRequest } from "../../../../src/api/etcd/watch/watch-messages.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
-import { YIELD_CHUNK } from "../../../../src/net/grpc/server/server-call.ts";
+import { CHUNK_NOT_READY_YET } from "../../../../src/net/grpc/server/server-call.ts";
 import { machineAfter } from "../../../engine/kv/machines.ts";
 
-const HEADERS = { encodeHeaderField: () => Buffer.of() } as unknown as ResponseHeaders;
+const HEADERS = { encodeHeaderField: () => Buffer.of() } as unknown as ResponseHeaderEncoder;
 const PUT = { kind: "put", value: "v".repeat(100), request: null, routed: null } as const;
 
 test.each([
@@ -27,5 +27,5 @@ test.each([
   store.segments.tuning = { ...store.segments.tuning, nowMs: () => (nowMs += eventMs) };
   const messages = responses.buildResponses(selection, 0n, store.revision, mayBeSplit);
   const sent = messages.flatMap(({ chunks }) => Array.from(chunks));
-  expect(sent.filter((piece) => piece === YIELD_CHUNK)).toHaveLength(pauses);
+  expect(sent.filter((piece) => piece === CHUNK_NOT_READY_YET)).toHaveLength(pauses);
 });

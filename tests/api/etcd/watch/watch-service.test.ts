@@ -6,11 +6,11 @@ import { bytesTag, integerTag, MessageCursor } from "../../../../src/base/protob
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { Method } from "../../../../src/net/grpc/server/server-call.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
-import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
-import { watchMethod } from "../../../../src/api/etcd/watch/watch-service.ts";
+import { ResponseHeaderEncoder } from "../../../../src/api/etcd/header.ts";
+import { createWatchMethod } from "../../../../src/api/etcd/watch/watch-service.ts";
 import { closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -33,20 +33,20 @@ let sentBytes: number;
 beforeEach(async () => {
   clock = new VirtualClock();
   machine = new KvStateMachine();
-  const queue = new TurnQueue();
+  const queue = new FairScheduler();
   hub = new WatchHub(machine, undefined, { clock, add: (task) => queue.add(task) });
   hasLeader = true;
   sentBytes = 0;
-  const headers = new ResponseHeaders("cluster", 0, () => 1);
-  const watch = watchMethod({
-    hub,
-    headers,
+  const headers = new ResponseHeaderEncoder("cluster", 0, () => 1);
+  const watch = createWatchMethod({
+    watchHub: hub,
+    headerEncoder: headers,
     clock,
     access: {
       waitForRestartCatchUp: async () => {},
       prepareLinearizableRead: () => Promise.resolve(),
     },
-    rights: EVERY_RIGHT,
+    authorizer: EVERY_RIGHT,
     queue,
     hasLeader: () => hasLeader,
   });
@@ -157,7 +157,7 @@ longTest("a client that does not read costs little memory, delays nobody, and mi
 function apply(content: object): void {
   machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
   hub.onEntriesApplied();
-  while (machine.store.reclaimer.reclaimStep(true) !== null);
+  while (machine.store.spaceReclaimer.reclaimStep(true) !== null);
 }
 
 /** Returns a watch of the keys "a…" with `prev_kv`. It has read only its first response. */

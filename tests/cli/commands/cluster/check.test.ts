@@ -1,7 +1,7 @@
 /** Brings real clusters into states that need an operator, and runs the commands that `check` and the members print. */
 import { expect } from "bun:test";
 import { cp, rm } from "node:fs/promises";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import type { Problem, ProblemKind } from "../../../../src/health/problems.ts";
 import {
   CORRUPT_MARKER_FILE,
@@ -17,7 +17,10 @@ const ALL = [0, 1, 2];
 
 /** Returns the words that a shell makes of the quoted command that begins with `start`. */
 function printed(text: string | undefined, start: string): readonly string[] {
-  const command = defined(new RegExp(`"(${start}[^"]*)"`).exec(text ?? "")?.[1], `${start} is in: ${text}`);
+  const command = requireDefined(
+    new RegExp(`"(${start}[^"]*)"`).exec(text ?? "")?.[1],
+    `${start} is in: ${text}`,
+  );
   const { stdout } = Bun.spawnSync(["sh", "-c", `printf '%s\\n' ${command}`]);
   return stdout.toString().trimEnd().split("\n");
 }
@@ -51,7 +54,7 @@ class Operator {
     return waitFor(`check reports ${kind}`, async () => {
       const problems = await this.#problems();
       const found = problems.find((each) => each.kind === kind && each.text.includes(part));
-      return defined(found, JSON.stringify(problems)).text;
+      return requireDefined(found, JSON.stringify(problems)).text;
     });
   }
 

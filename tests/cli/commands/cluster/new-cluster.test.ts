@@ -1,6 +1,6 @@
 import { $ } from "bun";
 import { expect, test } from "bun:test";
-import { encodeText } from "../../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../../src/base/text.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { PATIENT } from "../../../harness/settings.ts";
@@ -31,7 +31,7 @@ async function recordingFrontend(hasCluster: boolean, isOldRelease = false) {
     async NewCluster({ arg }) {
       if (isOldRelease) throw new GrpcError(STATUS.unimplemented, "unknown method");
       calls.push(`NewCluster ${arg}`);
-      return { value: encodeText(hasCluster ? OLD_FILES : "") };
+      return { value: encodeWtf8(hasCluster ? OLD_FILES : "") };
     },
   });
   return { ...frontend, calls, args: (line: string) => [...line.split(" "), "--address", frontend.address] };

@@ -5,7 +5,7 @@ import type { GrpcError } from "../../../../src/net/grpc/status.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import type { PutManyArgs, WireReply } from "../../../../src/net/wire/wire.ts";
 import { splitKeyAndValue } from "../../../../src/engine/kv/commands/write-codec.ts";
-import { decodeText } from "../../../../src/base/text.ts";
+import { decodeWtf8 } from "../../../../src/base/text.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend, freePort } from "../../fake-frontend.ts";
 import { fakeServer } from "../../fake-server.ts";
@@ -13,7 +13,7 @@ import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 import { longTest } from "../../../long-test.ts";
 
-const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ?? "", "latin1")) ?? "";
+const textOf = (bytes: string | null): string => decodeWtf8(Buffer.from(bytes ?? "", "latin1")) ?? "";
 
 const CODES: Record<number, "OVERLOADED" | "UNKNOWN_OUTCOME"> = { 8: "OVERLOADED", 14: "UNKNOWN_OUTCOME" };
 

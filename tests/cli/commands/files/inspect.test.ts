@@ -6,7 +6,7 @@ import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.t
 import {
   logFileName,
   EVENTS_FILE,
-  PEER_HINT_FILE,
+  LAST_KNOWN_PEERS_FILE,
   METRIC_SERIES_FILE,
 } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
@@ -190,7 +190,7 @@ test.each([
   expect(printed).toMatchObject({ exitCode: 0, stdout: expect.stringContaining(text) });
 });
 
-test.each([PEER_HINT_FILE, EVENTS_FILE, METRIC_SERIES_FILE])(
+test.each([LAST_KNOWN_PEERS_FILE, EVENTS_FILE, METRIC_SERIES_FILE])(
   "a member's %s is printed, and is no stranger",
   async (name) => {
     await using directory = await temporaryDirectory();

@@ -1,6 +1,6 @@
 /** A member with 20 keys that has kept its replaced files, and has the state file of entry 6. */
 import { readdir, rm } from "node:fs/promises";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { isLogFile, serverPaths } from "../../../../src/engine/storage/server-files.ts";
@@ -21,7 +21,10 @@ export async function writeOutdated(
   const { stateFile, directory } = serverPaths(stateDir, 1);
   await createServerStorage(fs, stateDir, IDENTITY);
   const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 300 });
-  defined(storage.replacedFiles, "real storage").policy = { nowMs: () => 0, selectFilesToDelete: () => [] };
+  requireDefined(storage.replacedFiles, "real storage").retentionPolicy = {
+    nowMs: () => 0,
+    selectFilesToDelete: () => [],
+  };
   const snapshotAt = async (index: number) => {
     await prepareSnapshot(storage, { index, term: 1 }, ENTRIES);
     await storage.persist(group(null, compact(index, 1)));
@@ -44,8 +47,8 @@ export async function salvage(stateFile: string) {
 
 export function force(stateDir: string) {
   return forceNewClusterOnDisk(fs, stateDir, 1, {
-    clusterId: "next",
+    newClusterId: "next",
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
 }

@@ -2,8 +2,8 @@ import { expect } from "bun:test";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { clientTlsFilesIn } from "../../../../src/base/config/tls.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { serverTls } from "../../../../src/net/tls.ts";
-import { RestoreReceiver } from "../../../../src/server/lifecycle/steps/restore-transfer.ts";
+import { loadServerTls } from "../../../../src/net/tls.ts";
+import { BackupUploadReceiver } from "../../../../src/server/lifecycle/steps/restore-transfer.ts";
 import { whileHoldingPort } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
@@ -33,10 +33,10 @@ longTest(
     await cluster.stop([0]);
 
     const fs = new OsFileSystem();
-    const receiver = new RestoreReceiver(fs, cluster.directory);
-    await receiver.expectBackupFor(order);
+    const receiver = new BackupUploadReceiver(fs, cluster.directory);
+    await receiver.expectBackupForRecoveryOrder(order);
     const files = clientTlsFilesIn(`${cluster.directory}/server`);
-    const tls = serverTls({ files, allowsPlain: false, onReloadFailed: () => {} }, true);
+    const tls = loadServerTls({ files, allowsPlain: false, onReloadFailed: () => {} }, true);
     await whileHoldingPort(
       { ...newServer(cluster.basePort, 0), tls },
       () => waitFor("the backup", () => receiver.isComplete),

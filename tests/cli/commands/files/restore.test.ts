@@ -5,7 +5,7 @@ import { restoreClusterFiles } from "../../../../src/cli/commands/files/restore.
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
-import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
+import { MemoryDisk, type FileFaultChooser } from "../../../../src/sim/world/memory-file-system.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { loadLatestUsers } from "../../../../src/engine/storage/users-file.ts";
@@ -56,7 +56,7 @@ longTest(
       expect(recovered.snapshot?.configuration).toEqual(MEMBERS);
       expect(recovered.hardState).toMatchObject({ currentTerm: 2, votedFor: null });
       expect(recovered.log).toEqual({ base: { index: 5, term: 2 }, entries: [] });
-      expect(recovered.repairMessages).toEqual([]);
+      expect(recovered.descriptionsOfRepairs).toEqual([]);
       const machine = new KvStateMachine();
       if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
       // All but the last part, which has the cluster version.
@@ -121,7 +121,7 @@ test("F1: a state directory in which a frontend is running is refused", async ()
 });
 
 /** Returns a disk with a snapshot at /backup, which has the user ann, and its file system with the planned faults. */
-async function diskWith(plan: FaultPlan) {
+async function diskWith(plan: FileFaultChooser) {
   const disk = new MemoryDisk();
   const machine = sampleMachine();
   machine.apply(6, authCommand({ kind: "addUser", user: "ann", passwordHash: "h" }));

@@ -43,7 +43,8 @@ function watched(machine: KvStateMachine, from: number): readonly string[] {
   new RangeWatch(new WatchHub(machine), { start: "", end: null }, from, {
     isDrained: true,
     whenDrained: (action) => action(),
-    send: (changes) => told.push(...[...changes].map(({ key, modRevision }) => `${key}@${modRevision}`)),
+    sendToClient: (changes) =>
+      told.push(...[...changes].map(({ key, modRevision }) => `${key}@${modRevision}`)),
     onCaughtUp: () => {},
     onCompacted: (revision) => told.push(`compacted ${revision}`),
   }).start();

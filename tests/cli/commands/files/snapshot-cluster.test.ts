@@ -2,7 +2,7 @@
 import { afterAll, expect } from "bun:test";
 import { rename } from "node:fs/promises";
 import { join } from "node:path";
-import { encodeText } from "../../../../src/base/text.ts";
+import { encodeWtf8 } from "../../../../src/base/text.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -34,7 +34,7 @@ async function run(deployment: Deployment, ...args: readonly string[]) {
 }
 
 async function putAs(deployment: Deployment, requestId: number, value: string): Promise<void> {
-  const request = { key: encodeText("counter"), value: encodeText(value), clientId: 7, requestId };
+  const request = { key: encodeWtf8("counter"), value: encodeWtf8(value), clientId: 7, requestId };
   expect((await deployment.frontend.call("Put", request, 10_000)).error).toBe("");
 }
 

@@ -3,11 +3,11 @@ import { tmpdir } from "node:os";
 import { readArchivedHistory } from "../../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../../src/backup/archive/archive-history-source.ts";
 import { buildArchiveCatalogue } from "../../../../src/backup/archive/catalogue.ts";
-import type { HistorySource } from "../../../../src/backup/undo/history-source.ts";
+import type { RevisionHistorySource } from "../../../../src/backup/undo/history-source.ts";
 import {
-  findArchivedPoint,
+  resolveToArchivedRevision,
   historyToUndoFrom,
-  verifyArchiveByRevisionTime,
+  verifySameClusterByTimestamp,
 } from "../../../../src/cli/commands/keys/undo-source.ts";
 import { memoryArchive, START_MS, tenPuts } from "../../../backup/archive/sample-archive.ts";
 
@@ -15,7 +15,7 @@ const clusterWith = (outcome: string, revision: number) =>
   ({
     kind: "cluster",
     lookUpRevisionTime: async () => ({ outcome, revision, timeMs: 0 }),
-  }) as unknown as HistorySource;
+  }) as unknown as RevisionHistorySource;
 
 test("a time after the end of an archive counts only if the cluster was quiet until then", async () => {
   const { store } = memoryArchive();
@@ -26,13 +26,17 @@ test("a time after the end of an archive counts only if the cluster was quiet un
     () => {},
   );
   const point = { kind: "time", timeMs: START_MS + 60_000, zone: "UTC" } as const;
-  expect(await findArchivedPoint(archive, clusterWith("found", 11), point)).toMatchObject({ revision: 11 });
-  expect(await verifyArchiveByRevisionTime(archive, archive, false, "to")).toBe(true);
-  await expect(verifyArchiveByRevisionTime(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
+  expect(await resolveToArchivedRevision(archive, clusterWith("found", 11), point)).toMatchObject({
+    revision: 11,
+  });
+  expect(await verifySameClusterByTimestamp(archive, archive, false, "to")).toBe(true);
+  await expect(verifySameClusterByTimestamp(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
     "another history",
   );
   for (const cluster of [clusterWith("found", 12), clusterWith("compacted", 30)])
-    await expect(findArchivedPoint(archive, cluster, point)).rejects.toThrow("the archive ends before");
+    await expect(resolveToArchivedRevision(archive, cluster, point)).rejects.toThrow(
+      "the archive ends before",
+    );
 });
 
 test("K5: an undo takes from a history that the cluster has left only what both have", () => {

@@ -1,5 +1,5 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { parseSimulationSettings } from "../../../../src/cli/commands/simulate/simulate-settings.ts";
 import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { childrenOf, isAlive } from "../../process-family.ts";
@@ -75,7 +75,7 @@ longTest("a campaign that is killed leaves no worker", async () => {
 
 test("a killed worker ends the campaign with one clear error", async () => {
   const { child, workers } = await endlessCampaign();
-  process.kill(defined(workers[0], "a worker"), "SIGKILL");
+  process.kill(requireDefined(workers[0], "a worker"), "SIGKILL");
   expect(await child.exited).toBe(1);
   expect(await child.stderr.text()).toMatch(
     /^raftkv: the process that simulated seed \d+ was killed by SIGKILL/m,

@@ -5,7 +5,12 @@ import { AuthLoader } from "../../../../src/engine/kv/auth/auth-sections.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { PermittedKeys } from "../../../../src/engine/kv/auth/permission.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
-import { isInRange, prefixKeyRange, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import {
+  isInRange,
+  prefixKeyRange,
+  singleKeyRange,
+  type KeyRange,
+} from "../../../../src/engine/kv/key-range.ts";
 import { authDigest, stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { longTest } from "../../../long-test.ts";
@@ -36,7 +41,7 @@ function stateAfter(...changes: readonly AuthChange[]): AuthState {
 
 const addRole = { kind: "addRole", role: "r" } as const;
 const addUser = { kind: "addUser", user: "u", passwordHash: null } as const;
-const range = singleKey("k");
+const range = singleKeyRange("k");
 
 test.each<[why: string, changes: readonly AuthChange[]]>([
   ["userExists", [addUser, addUser]],
@@ -125,7 +130,7 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
   const key = fc.constantFrom(...keys);
   const ranges: fc.Arbitrary<KeyRange> = fc.oneof(
     fc.record({ start: key, end: fc.option(key) }),
-    key.map(singleKey),
+    key.map(singleKeyRange),
     key.map(prefixKeyRange),
   );
   const permission = fc.record({ range: ranges, access: fc.constantFrom("read", "write", "readWrite") });
@@ -168,7 +173,7 @@ longTest("S5: users and roles are restored from a snapshot exactly, and go on in
   fc.assert(
     fc.property(changes, changes, (before, later) => {
       const machine = machineAfter(before.map(authCommand));
-      const frozen = machine.freeze();
+      const frozen = machine.openFrozenView();
       const copy = machineFrom(frozen.sections(), before.length);
       expect(stateDigest(copy)).toBe(stateDigest(machine));
       for (const each of [machine, copy]) applyAll(each, later.map(authCommand));
@@ -203,7 +208,7 @@ test.each([-1, 0.5, "1"])("S5: a snapshot with the password revision %p is refus
 });
 
 test("a change that changes nothing keeps the revision, and a password gets the revision of its change", () => {
-  expect(stateAfter({ kind: "disable" }).isInitial).toBe(true);
+  expect(stateAfter({ kind: "disable" }).hasNeverChanged).toBe(true);
   const grant = { kind: "grantRole", user: "u", role: "root" } as const;
   expect(stateAfter(addUser).users.get("u")?.passwordRevision).toBe(2);
   const state = stateAfter(addUser, grant, grant, { kind: "setPassword", user: "u", passwordHash: "h" });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { writesOf } from "../../../../src/engine/kv/commands/command.ts";
+import { nativePutsOf } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { put, putMany } from "../command-arbitrary.ts";
@@ -132,7 +132,7 @@ test("a frozen state does not contain a later batch", () => {
       ["b", "1"],
     ]),
   ]);
-  const frozen = machine.freeze();
+  const frozen = machine.openFrozenView();
   machine.apply(
     2,
     putMany([
@@ -144,9 +144,9 @@ test("a frozen state does not contain a later batch", () => {
   frozen.release();
 });
 
-test("writesOf returns the writes of any command", () => {
-  expect(writesOf(put("a", "1"))).toMatchObject([{ key: "a", value: "1" }]);
-  expect(writesOf(putMany([["bb", "22"]]))).toEqual([{ key: "bb", value: "22" }]);
+test("nativePutsOf returns the writes of any command", () => {
+  expect(nativePutsOf(put("a", "1"))).toMatchObject([{ key: "a", value: "1" }]);
+  expect(nativePutsOf(putMany([["bb", "22"]]))).toEqual([{ key: "bb", value: "22" }]);
 });
 
 test("O2: the writes of a converted entry belong to revision 1, and the last write to a key wins", () => {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { changesPage } from "../../../../src/engine/kv/history/changes-page.ts";
-import { isInRange, prefixKeyRange, singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { readChangesPage } from "../../../../src/engine/kv/history/changes-page.ts";
+import { isInRange, prefixKeyRange, singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { longTest } from "../../../long-test.ts";
@@ -11,23 +11,25 @@ test("H1: puts and deletions have their time, user and address, and what they re
   const machine = new Stamped();
   machine.put("a", "1", 1000, "10.0.0.1 alice smith");
   machine.put("b", "2", 2000);
-  machine.delete(singleKey("a"), 3000, "::1 b\xc3\xb6b");
+  machine.delete(singleKeyRange("a"), 3000, "::1 b\xc3\xb6b");
   machine.put("a", "3", 4000);
-  expect(machine.changes({ range: singleKey("a"), withValues: true, withPrevious: true })).toMatchObject([
-    {
-      revision: 2,
-      value: "1",
-      previous: null,
-      stamp: { timeMs: 1000, user: "alice smith", address: "10.0.0.1" },
-    },
-    {
-      revision: 4,
-      isDeletion: true,
-      previous: { value: "1" },
-      stamp: { timeMs: 3000, user: "böb", address: "::1" },
-    },
-    { revision: 5, value: "3", previous: null, stamp: { timeMs: 4000, user: "", lease: 0n } },
-  ]);
+  expect(machine.changes({ range: singleKeyRange("a"), withValues: true, withPrevious: true })).toMatchObject(
+    [
+      {
+        revision: 2,
+        value: "1",
+        previous: null,
+        stamp: { timeMs: 1000, user: "alice smith", address: "10.0.0.1" },
+      },
+      {
+        revision: 4,
+        isDeletion: true,
+        previous: { value: "1" },
+        stamp: { timeMs: 3000, user: "böb", address: "::1" },
+      },
+      { revision: 5, value: "3", previous: null, stamp: { timeMs: 4000, user: "", lease: 0n } },
+    ],
+  );
 });
 
 test("H1: an expiry names its lease, and a revocation also its caller", () => {
@@ -59,7 +61,7 @@ test("a reader gets only the keys of its sight, and no addresses", () => {
   for (const key of ["a", "b", "c"]) machine.put(key, "", 5, "10.0.0.1 alice");
   const seen = machine.changes(
     { range: FULL_KEY_RANGE, limit: 1 },
-    { readableRanges: [singleKey("b")], showsClientAddresses: false },
+    { readableRanges: [singleKeyRange("b")], showsClientAddresses: false },
   );
   expect(seen).toMatchObject([{ key: "b", stamp: { user: "alice", address: "" } }]);
 });
@@ -82,10 +84,10 @@ longTest("pages of any size, range and order have exactly the changes that were 
   const queries = fc.record({
     range: fc.constantFrom(
       FULL_KEY_RANGE,
-      singleKey("k001"),
+      singleKeyRange("k001"),
       prefixKeyRange("k00"),
       prefixKeyRange("k1"),
-      singleKey("z"),
+      singleKeyRange("z"),
     ),
     firstRevision: revisions,
     lastRevision: revisions,
@@ -107,10 +109,10 @@ longTest("pages of any size, range and order have exactly the changes that were 
 test("a page ends by its bytes, and later pages leave out what was written since the first", () => {
   const machine = new Stamped();
   for (let n = 0; n < 3; n++) machine.put("a", "x".repeat(600_000), 1);
-  const query = { range: singleKey("a"), withValues: true };
-  const first = runAllSteps(changesPage(machine.store, query));
+  const query = { range: singleKeyRange("a"), withValues: true };
+  const first = runAllSteps(readChangesPage(machine.store, query));
   machine.put("a", "later", 1);
-  const second = runAllSteps(changesPage(machine.store, { ...query, cursor: first.cursor }));
+  const second = runAllSteps(readChangesPage(machine.store, { ...query, cursor: first.cursor }));
   expect([first.changes.length, second.changes.length, second.cursor]).toEqual([2, 1, ""]);
 });
 
@@ -118,7 +120,7 @@ test("one key of a long history takes a single step", () => {
   const machine = new Stamped();
   machine.put("rare", "", 1);
   for (let n = 0; n < 2000; n++) machine.put(`k${n % 500}`, "", 1);
-  expect(changesPage(machine.store, { range: singleKey("rare") }).next()).toMatchObject({
+  expect(readChangesPage(machine.store, { range: singleKeyRange("rare") }).next()).toMatchObject({
     done: true,
     value: { changes: [{ revision: 2 }], cursor: "" },
   });
@@ -130,7 +132,7 @@ test("after a compaction, a key still shows the version that it had then", () =>
   for (let n = 0; n < 200; n++) machine.put("b", "", 2000);
   machine.put("a", "new", 3000);
   machine.compact(150);
-  const query = { range: singleKey("a"), limit: 1, withValues: true, withPrevious: true };
+  const query = { range: singleKeyRange("a"), limit: 1, withValues: true, withPrevious: true };
   const expected = [
     { revision: 2, value: "old", stamp: { timeMs: 1000, user: "alice" }, isPreviousCompacted: false },
     { revision: 203, previous: { value: "old" } },

@@ -1,15 +1,16 @@
 import { expect, test } from "bun:test";
-import { TimeSearch } from "../../../../src/engine/kv/history/time-search.ts";
+import { PointInTimeSearch } from "../../../../src/engine/kv/history/time-search.ts";
 
 const [START_MS, HOUR] = [Date.UTC(2026, 2, 1), 3_600_000];
 
 test.each([[[0, 1, 2, 0]], [[0, -2, -2, -1, -1, 0]]])(
   "H7: with clocks that are wrong by %j hours, a time in between is in doubt",
   (errors) => {
-    const search = new TimeSearch(START_MS + 2500);
-    for (const [at, hours] of errors.entries()) search.add(at + 1, START_MS + 1000 * at + hours * HOUR);
-    const { first, last, isCertain } = search.result(START_MS + 3 * HOUR);
-    expect([isCertain, first <= 3, last >= 3]).toEqual([false, true, true]);
+    const search = new PointInTimeSearch(START_MS + 2500);
+    for (const [at, hours] of errors.entries())
+      search.addTimestamp(at + 1, START_MS + 1000 * at + hours * HOUR);
+    const { first, last, isUnambiguous } = search.result(START_MS + 3 * HOUR);
+    expect([isUnambiguous, first <= 3, last >= 3]).toEqual([false, true, true]);
   },
 );
 
@@ -19,15 +20,15 @@ test.each([
   ["ahead from the start", [1, 1, 1, 1, 1, 1, 1, 0]],
 ])("H7: clocks that are %s cause no wrong answer", (_, errors) => {
   const hours = errors[0] === 0 ? [0, 0.1, 5, 5.1, 10, 10.1, 15, 15.1] : errors.map((__, at) => at / 10);
-  const ask = (hour: number): ReturnType<TimeSearch["result"]> => {
-    const search = new TimeSearch(START_MS + hour * HOUR + 1);
+  const ask = (hour: number): ReturnType<PointInTimeSearch["result"]> => {
+    const search = new PointInTimeSearch(START_MS + hour * HOUR + 1);
     for (const [at, each] of hours.entries())
-      search.add(at + 1, START_MS + (each + (errors[at] ?? 0)) * HOUR);
+      search.addTimestamp(at + 1, START_MS + (each + (errors[at] ?? 0)) * HOUR);
     return search.result(Infinity);
   };
   for (let hour = 0; hour < 16; hour += 1 / 64) {
-    const { first, isCertain } = ask(hour);
-    if (isCertain) expect([hour, first]).toEqual([hour, hours.filter((each) => each <= hour).length]);
+    const { first, isUnambiguous } = ask(hour);
+    if (isUnambiguous) expect([hour, first]).toEqual([hour, hours.filter((each) => each <= hour).length]);
   }
-  expect(ask(8).isCertain).toBe(true);
+  expect(ask(8).isUnambiguous).toBe(true);
 });

@@ -72,8 +72,8 @@ function* comparedByMembers(machine: KvStateMachine): Generator<string, void> {
   yield `lineage ${machine.lineage.checksum}`;
   for (const hasKeys of [true, false]) {
     const hashing = machine.startHashing(hasKeys);
-    let digest = hashing.step();
-    while (digest === null) digest = hashing.step();
+    let digest = hashing.advanceAndGetHashIfDone();
+    while (digest === null) digest = hashing.advanceAndGetHashIfDone();
     hashing.release();
     yield `hash ${digest}`;
   }

@@ -2,7 +2,7 @@
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { ClusterInfoChange } from "../../../../src/engine/kv/cluster-info.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { encodeLeaseItem, encodeVersionItem } from "../../../../src/engine/kv/standby/items.ts";
+import { encodeCopiedLease, encodeCopiedKeyVersion } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
 import { all, call, compact, grant, IDS, put, set, times } from "./commands.ts";
 import { LOGS } from "./logs.ts";
@@ -25,7 +25,7 @@ const step = (sequence: number, fields: Partial<StandbyStep>, ...items: Buffer[]
   ...IDS,
 });
 const created = (key: string, revision: number, lease = 0): Buffer =>
-  encodeVersionItem(
+  encodeCopiedKeyVersion(
     encodeMessage([
       [1, key],
       [2, revision],
@@ -36,7 +36,7 @@ const created = (key: string, revision: number, lease = 0): Buffer =>
     ]),
   );
 const deleted = (key: string, revision: number): Buffer =>
-  encodeVersionItem(
+  encodeCopiedKeyVersion(
     encodeMessage([
       [1, key],
       [3, revision],
@@ -81,7 +81,7 @@ const NEW_LOGS: typeof LOGS = {
   ],
   "the life of a standby": [
     step(1, { action: "claim" }),
-    step(2, { action: "stage" }, encodeLeaseItem({ id: 5n, ttlSeconds: 9 }), created("a", 2, 5)),
+    step(2, { action: "stage" }, encodeCopiedLease({ id: 5n, ttlSeconds: 9 }), created("a", 2, 5)),
     step(3, { action: "load", parts: 1, revision: 3, compactedRevision: 2 }, created("b", 3)),
     put("c", 1),
     grant(1n),

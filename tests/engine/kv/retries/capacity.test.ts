@@ -3,7 +3,7 @@ import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { MIN_CLIENT_SESSION_ID, MAX_RETRY_SESSIONS } from "../../../../src/engine/kv/log-rules.ts";
 import { FifoMap } from "../../../../src/engine/kv/retries/fifo-map.ts";
 import {
-  isFingerprint,
+  isRequestFingerprint,
   RetryWindow,
   legacyTextFingerprint,
 } from "../../../../src/engine/kv/retries/retry-window.ts";
@@ -12,7 +12,7 @@ import { putMany } from "../command-arbitrary.ts";
 
 const call = (routerId: number, routerCall: number, pending = 1) => ({ routerId, routerCall, pending });
 const idsOf = (sessions: RetrySessions): number[] =>
-  Array.from(sessions.freeze().sessions, ([id]) => Number(id));
+  Array.from(sessions.frozenCopy().sessions, ([id]) => Number(id));
 
 test("C3: a client loses its session only when a new one finds no room, and its earlier calls then expire", () => {
   const sessions = new RetrySessions(5000);
@@ -24,18 +24,18 @@ test("C3: a client loses its session only when a new one finds no room, and its 
     sessions.remember(id + 1, call(id, 1), null);
   }
   sessions.evictClientSessionIfFull(call(2, 2));
-  expect([idsOf(sessions).slice(0, 2), sessions.duplicateStatus(call(client, 4), true)]).toEqual([
+  expect([idsOf(sessions).slice(0, 2), sessions.checkForDuplicate(call(client, 4), true)]).toEqual([
     [1, client],
     "new",
   ]);
   sessions.evictClientSessionIfFull(call(9999, 1));
   expect(idsOf(sessions).slice(0, 2)).toEqual([1, 2]);
-  expect([4, 5, 6].map((number) => sessions.duplicateStatus(call(client, number), true))).toEqual([
+  expect([4, 5, 6].map((number) => sessions.checkForDuplicate(call(client, number), true))).toEqual([
     "expired",
     "repeated",
     "new",
   ]);
-  expect(sessions.duplicateStatus(call(client, 4), false)).toBe("new");
+  expect(sessions.checkForDuplicate(call(client, 4), false)).toBe("new");
 });
 
 test("C1: from half of the capacity on, a call may be forgotten unless an earlier answer is remembered", () => {
@@ -52,7 +52,7 @@ test("C3: a snapshot cannot have a call or a name twice, or too many", () => {
   const sessions = new RetrySessions(2);
   expect(
     [1, 1, 2, 3].map((number) =>
-      sessions.restoreCall({ ...call(1, number), logIndex: number, answer: null }),
+      sessions.tryAddCallFromSnapshot({ ...call(1, number), logIndex: number, answer: null }),
     ),
   ).toEqual([true, false, true, false]);
   const map = new FifoMap<number>(2);
@@ -72,16 +72,17 @@ test.each(["bytes", "text"])(
   "C1: a request is recognised by a fingerprint of %s, and asking remembers nothing",
   (kind) => {
     const window = new RetryWindow(4);
-    if (kind === "bytes") window.checkDuplicateAndRecord(1, put("a"));
-    else window.restoreRequest("1/2", { fingerprint: legacyTextFingerprint(["k", "a"]), logIndex: 1 });
+    if (kind === "bytes") window.isDuplicateElseRecord(1, put("a"));
+    else
+      window.tryAddRequestFromSnapshot("1/2", {
+        fingerprint: legacyTextFingerprint(["k", "a"]),
+        logIndex: 1,
+      });
     expect(
       [put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.isDuplicateRequest(each)),
     ).toEqual([false, false, true]);
-    expect([put("a"), put("b")].map((each) => window.checkDuplicateAndRecord(2, each))).toEqual([
-      true,
-      false,
-    ]);
-    expect([legacyTextFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);
+    expect([put("a"), put("b")].map((each) => window.isDuplicateElseRecord(2, each))).toEqual([true, false]);
+    expect([legacyTextFingerprint([]), "short", 7].map(isRequestFingerprint)).toEqual([true, false, false]);
   },
 );
 
@@ -90,8 +91,8 @@ test("D1: the fingerprints of a put, a batch and converted writes never change",
   const converted = { kind: "baseWrites", fingerprint: "given", request } as Command;
   const fingerprints = [put("a"), { ...putMany([["k", "a"]]), request }, converted].map((write) => {
     const window = new RetryWindow(1);
-    window.checkDuplicateAndRecord(1, write);
-    return [...window.freeze().requests][0]?.[1].fingerprint;
+    window.isDuplicateElseRecord(1, write);
+    return [...window.frozenCopy().requests][0]?.[1].fingerprint;
   });
   expect(fingerprints).toEqual([
     ...['["k","a"]', '[["k","a"]]'].map((text) => Bun.SHA256.hash(text, "base64url")),

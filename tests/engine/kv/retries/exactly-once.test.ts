@@ -1,7 +1,7 @@
 /** Random runs of frontends that number their calls, over a network that delays and repeats messages. */
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import type { RoutedCall } from "../../../../src/engine/kv/commands/command.ts";
+import type { RetryIds } from "../../../../src/engine/kv/commands/command.ts";
 import { RetrySessions, type DuplicateStatus } from "../../../../src/engine/kv/retries/sessions.ts";
 import { admit } from "../machines.ts";
 import { CallIdAllocator } from "../../../../src/routing/call-ids.ts";
@@ -16,7 +16,7 @@ interface Step {
 }
 
 interface Delivery {
-  readonly call: RoutedCall;
+  readonly call: RetryIds;
   readonly admission: DuplicateStatus;
   /** The frontend had received an answer to this call before. */
   readonly wasAnswered: boolean;
@@ -24,9 +24,9 @@ interface Delivery {
 
 class Frontend {
   readonly numbers = new CallIdAllocator(1);
-  readonly unanswered: RoutedCall[] = [];
+  readonly unanswered: RetryIds[] = [];
 
-  act({ act, router, pick }: Step): RoutedCall | null {
+  act({ act, router, pick }: Step): RetryIds | null {
     if (act === "call") {
       const { routerCall: number, pending } = this.numbers.next();
       this.unanswered.push({ routerId: router, routerCall: number, pending });
@@ -42,7 +42,7 @@ class Frontend {
 
 function run(steps: readonly Step[], sessions: RetrySessions): readonly Delivery[] {
   const frontends = ROUTERS.map(() => new Frontend());
-  const network: RoutedCall[] = [];
+  const network: RetryIds[] = [];
   const deliveries: Delivery[] = [];
   for (const step of steps) {
     const sent = frontends[step.router]?.act(step) ?? null;

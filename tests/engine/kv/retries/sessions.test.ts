@@ -12,7 +12,7 @@ function admissions(calls: readonly Call[], capacity = 100): readonly DuplicateS
 }
 
 function rememberedBy(sessions: RetrySessions): readonly string[] {
-  return [...sessions.freeze().calls].map(([name]) => name);
+  return [...sessions.frozenCopy().calls].map(([name]) => name);
 }
 
 describe("a session", () => {
@@ -102,7 +102,7 @@ describe("a session", () => {
     for (let router = 0; router <= MAX_RETRY_SESSIONS; router += 1) {
       admit(sessions, router + 1, routedCall(router, 2, 2));
     }
-    const remembered = [...sessions.freeze().sessions].map(([routerId]) => Number(routerId));
+    const remembered = [...sessions.frozenCopy().sessions].map(([routerId]) => Number(routerId));
     expect([remembered[0], remembered.at(-1)]).toEqual([1, MAX_RETRY_SESSIONS]);
     expect(admit(sessions, 9999, routedCall(0, 2, 2))).toBe("repeated");
   });
@@ -110,19 +110,21 @@ describe("a session", () => {
   test("C3: is not changed by a call that does not take effect", () => {
     const sessions = new RetrySessions(2);
     for (let n = 2; n <= 4; n += 1) admit(sessions, n, routedCall(5, n, 1));
-    const { calls, sessions: before } = sessions.freeze();
+    const { calls, sessions: before } = sessions.frozenCopy();
     const refused = [2, 1, 4].map((n) => admit(sessions, 9, routedCall(5, n, 1)));
     expect(refused).toEqual(["expired", "expired", "repeated"]);
-    const after = sessions.freeze();
+    const after = sessions.frozenCopy();
     expect([[...after.calls], after.sessions]).toEqual([[...calls], before]);
   });
 });
 
 test("C3: a call can be dropped after its session", () => {
   const sessions = new RetrySessions(1);
-  sessions.restoreCall({ routerId: 4, routerCall: 1, logIndex: 1, answer: null });
+  sessions.tryAddCallFromSnapshot({ routerId: 4, routerCall: 1, logIndex: 1, answer: null });
   admit(sessions, 2, routedCall(5, 1));
-  expect([...sessions.freeze().sessions]).toEqual([["5", { lowestPendingCall: 1, highestEvictedCall: 0 }]]);
+  expect([...sessions.frozenCopy().sessions]).toEqual([
+    ["5", { lowestPendingCall: 1, highestEvictedCall: 0 }],
+  ]);
 });
 
 function afterClients(capacity: number, ...first: readonly Call[]): RetrySessions {
@@ -148,9 +150,11 @@ describe("among many clients", () => {
       [MIN_CLIENT_SESSION_ID, 1, 1],
       [MIN_CLIENT_SESSION_ID, 2, 2],
     );
-    expect(sessions.duplicateStatus(routedCall(4, 1, 1), true)).toBe("repeated");
+    expect(sessions.checkForDuplicate(routedCall(4, 1, 1), true)).toBe("repeated");
     expect(
-      [1, 2, 3].map((call) => sessions.duplicateStatus(routedCall(MIN_CLIENT_SESSION_ID, call, call), true)),
+      [1, 2, 3].map((call) =>
+        sessions.checkForDuplicate(routedCall(MIN_CLIENT_SESSION_ID, call, call), true),
+      ),
     ).toEqual(["expired", "repeated", "new"]);
   });
 

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { prefixKeyRange, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKeyRange, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { prefixSizes } from "../../../../src/engine/kv/sizes/prefix-sizes.ts";
-import type { PrefixSizes, SizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
+import type { PrefixSizes, PrefixSizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 
-const QUERY: SizesQuery = {
+const QUERY: PrefixSizesQuery = {
   prefix: "",
   range: FULL_KEY_RANGE,
   containing: "",
@@ -23,7 +23,7 @@ function write(
 ): RevisionStore {
   for (const [key, length] of writes) {
     if (length === null)
-      runAllSteps(store.writer.deleteRange(singleKey(key), store.newWorkBudget(), () => {}));
+      runAllSteps(store.writer.deleteRange(singleKeyRange(key), store.newWorkBudget(), () => {}));
     else store.writer.put(key, "v".repeat(length), NO_LEASE);
     store.writer.commit();
   }
@@ -37,7 +37,7 @@ function sample(): RevisionStore {
 
 function sizesOf(
   store: RevisionStore,
-  query: Partial<SizesQuery> = {},
+  query: Partial<PrefixSizesQuery> = {},
   readable: KeyRange[] | null = null,
 ): PrefixSizes {
   return runAllSteps(prefixSizes(store, { ...QUERY, ...query }, readable));
@@ -68,11 +68,15 @@ test("compacted history does not count, whether it is freed or not", () => {
   const store = sample();
   store.compact(store.revision);
   do expect(rows(sizesOf(store))).toEqual(["/a/ 2 30 0", "b:\xff 1 5 0", "/a 1 2 0"]);
-  while (store.reclaimer.reclaimStep(false) !== null);
+  while (store.spaceReclaimer.reclaimStep(false) !== null);
 });
 
 test("only readable keys count, and once if rights overlap", () => {
-  const sizes = sizesOf(sample(), {}, [singleKey("b:\xff"), singleKey("/a/x/1"), prefixKeyRange("/a/")]);
+  const sizes = sizesOf(sample(), {}, [
+    singleKeyRange("b:\xff"),
+    singleKeyRange("/a/x/1"),
+    prefixKeyRange("/a/"),
+  ]);
   expect([rows(sizes), sizes.total.keys, sizes.partial]).toEqual([["/a/ 2 30 10", "b:\xff 1 5 0"], 3, true]);
 });
 
@@ -100,7 +104,7 @@ test("steps end within the versions of one key, and later writes and compactions
   for (let step = 0; step < 2; step++) {
     expect(steps.next().done).toBe(false);
     write(store, ["/hot", 9], ["b:\xff", null], ["new", 1]).compact(store.revision);
-    while (store.reclaimer.reclaimStep(false) !== null);
+    while (store.spaceReclaimer.reclaimStep(false) !== null);
   }
   expect(runAllSteps(steps)).toEqual(expected);
   expect(store.usage.pins).toBe(0);

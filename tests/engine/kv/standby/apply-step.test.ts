@@ -4,9 +4,9 @@ import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import {
-  decodeStepItems,
-  encodeLeaseItem,
-  encodeVersionItem,
+  decodeCopiedVersionsAndLeases,
+  encodeCopiedLease,
+  encodeCopiedKeyVersion,
 } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
 import { encodeAuthStateJson } from "../../../../src/engine/kv/standby/users.ts";
@@ -17,7 +17,7 @@ import { entriesOf } from "../machines.ts";
 import { changesFrom } from "../stores.ts";
 
 const set = (key: string, value: string, created: number, modified: number, version: number, lease = 0) =>
-  encodeVersionItem(
+  encodeCopiedKeyVersion(
     encodeMessage([
       [1, key],
       [2, created],
@@ -145,10 +145,10 @@ test("Y2: the data stays until a load is complete", () => {
 
 test("a lease is known by its keys first, and outlasts them", () => {
   const { machine, step } = standby();
-  const ended = encodeLeaseItem({ id: 9n, ttlSeconds: 0 });
+  const ended = encodeCopiedLease({ id: 9n, ttlSeconds: 0 });
   const ttls = [
     set("b", "", 3, 3, 1, 9),
-    encodeLeaseItem({ id: 9n, ttlSeconds: 5 }),
+    encodeCopiedLease({ id: 9n, ttlSeconds: 5 }),
     ended,
     deleted("b", 4),
     ended,
@@ -198,6 +198,8 @@ test("the agent is not the author of any revision that it copies", () => {
 });
 
 test("an item with a negative version is malformed", () => {
-  expect([...decodeStepItems(set("a", "1", 2, 2, 1))]).toMatchObject([{ key: "a", version: 1 }]);
-  expect(() => [...decodeStepItems(set("a", "1", 2, 2, -1))]).toThrow("a version is malformed");
+  expect([...decodeCopiedVersionsAndLeases(set("a", "1", 2, 2, 1))]).toMatchObject([
+    { key: "a", version: 1 },
+  ]);
+  expect(() => [...decodeCopiedVersionsAndLeases(set("a", "1", 2, 2, -1))]).toThrow("a version is malformed");
 });

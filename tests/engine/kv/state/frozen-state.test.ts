@@ -25,7 +25,7 @@ describe("a frozen state", () => {
     const before = largeLog(5000);
     const expected = machineAfter(before);
     const machine = machineAfter(before);
-    const frozen = machine.freeze();
+    const frozen = machine.openFrozenView();
     const sections: string[] = [];
     let writes = 0;
     for (const section of frozen.sections()) {
@@ -54,7 +54,7 @@ describe("a frozen state", () => {
     fc.assert(
       fc.property(collidingLog, collidingLog, capacities, (log, later, capacity) => {
         const machine = machineAfter(log, capacity);
-        const frozen = machine.freeze();
+        const frozen = machine.openFrozenView();
         applyAll(machine, later);
         const copy = machineFrom(frozen.sections(), log.length);
         frozen.release();
@@ -68,7 +68,7 @@ describe("a frozen state", () => {
 
   longTest("S4: can be read several times at once, each time from the start", () => {
     const machine = machineAfter(largeLog(2000));
-    const frozen = machine.freeze();
+    const frozen = machine.openFrozenView();
     const expected = [...frozen.sections()];
     const slow: string[] = [];
     for (const section of frozen.sections()) {
@@ -81,9 +81,9 @@ describe("a frozen state", () => {
 
   test("S4: cannot be read after its release, which leaves others readable", () => {
     const machine = machineAfter([put("k", "A")]);
-    const first = machine.freeze();
+    const first = machine.openFrozenView();
     applyAll(machine, [put("k", "B")]);
-    const second = machine.freeze();
+    const second = machine.openFrozenView();
     first.release();
     first.release();
     expect(() => first.sections()).toThrow("read before it is released");
@@ -93,9 +93,9 @@ describe("a frozen state", () => {
 
   test("S4: stays readable after its machine was restored to another state, which can also be frozen", () => {
     const machine = machineAfter([put("k", "A")]);
-    const old = machine.freeze();
+    const old = machine.openFrozenView();
     machine.restore(loaded(sectionsOf(machineAfter([put("k", "B"), put("l", "B")])), 2));
-    const young = machine.freeze();
+    const young = machine.openFrozenView();
     applyAll(machine, [put("k", "C")]);
     expect(entriesOf(loaded(old.sections(), 1))).toEqual([["k", "A"]]);
     old.release();
@@ -205,7 +205,7 @@ test("S5: a loaded state gives the same sections again, and reading them keeps n
 
 test("S6: a section ends after 1,024 keys that were created since the state was frozen", () => {
   const machine = new KvStateMachine();
-  const frozen = machine.freeze();
+  const frozen = machine.openFrozenView();
   for (let key = 0; key < 2048; key++) applyAll(machine, [put(`${key}`, "")]);
   expect([...frozen.sections()].slice(2)).toEqual(['{"keys":[]}', '{"keys":[]}']);
 });

@@ -24,7 +24,7 @@ function changes(...made: readonly (readonly [revision: number, key: string])[])
 function refusal(sections: readonly string[], appliedIndex = 100): string | null {
   const loader = new KvStateLoader(appliedIndex);
   for (const section of sections) {
-    const why = loader.add(section);
+    const why = loader.loadSectionOrReturnError(section);
     if (why !== null) return why;
   }
   return loader.finish() === null ? "sections are missing" : null;
@@ -65,16 +65,16 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
     grantIndex: 0,
     keys: new Set(["__proto__"]),
   });
-  expect(retryWindow.capacity).toBe(3);
-  expect([...retryWindow.freeze().requests]).toEqual([
+  expect(retryWindow.maxRememberedRequests).toBe(3);
+  expect([...retryWindow.frozenCopy().requests]).toEqual([
     ["1/9", { fingerprint: FINGERPRINT, logIndex: 4 }],
     ["-1/0", { fingerprint: FINGERPRINT, logIndex: 7 }],
   ]);
-  expect([...retryWindow.sessions.freeze().calls]).toEqual([
+  expect([...retryWindow.sessions.frozenCopy().calls]).toEqual([
     ["4/7", { routerId: 4, routerCall: 7, logIndex: 2, answer: null }],
     ["4/8", { routerId: 4, routerCall: 8, logIndex: 7, answer: { revision: 6, response: "\b" } }],
   ]);
-  expect([...retryWindow.sessions.freeze().sessions]).toEqual([
+  expect([...retryWindow.sessions.frozenCopy().sessions]).toEqual([
     ["4", { lowestPendingCall: 7, highestEvictedCall: 5 }],
   ]);
 });
@@ -82,7 +82,7 @@ test("S5: sections of all kinds are loaded, also several of one kind", () => {
 test("S5: a state without sections, or without its revisions, is incomplete", () => {
   const loader = new KvStateLoader(1);
   expect(loader.finish()).toBeNull();
-  expect(loader.add(FIRST)).toBeNull();
+  expect(loader.loadSectionOrReturnError(FIRST)).toBeNull();
   expect(loader.finish()).toBeNull();
 });
 

@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import {
-  SEVERED_LINEAGE_CHECKSUM,
+  NEVER_MATCHING_LINEAGE_CHECKSUM,
   lineageChecksumAfter,
-  lineageFields,
+  encodeLineageFields,
   decodeLineageFields,
   LineageRecorder,
   MAX_LINEAGE_SAMPLES,
   NO_LINEAGE,
-  sampleChecksumAt,
-  samplesSinceFullCopy,
+  checksumOfSampleAtOrBefore,
+  lineageSinceStandbyFullCopy,
   type Lineage,
 } from "../../../../src/engine/kv/state/lineage.ts";
 
@@ -29,7 +29,11 @@ test("K5: the first command, each later election and the entry after it are wayp
   expect(lineageAfter("--")).toEqual(NO_LINEAGE);
   const { samples, checksum } = lineageAfter("-ab-cd");
   expect(samples.map(({ index }) => index)).toEqual([2, 4, 5]);
-  expect([1, 2, 3].map((index) => sampleChecksumAt(samples, index))).toEqual([0, crc32("a"), crc32("a")]);
+  expect([1, 2, 3].map((index) => checksumOfSampleAtOrBefore(samples, index))).toEqual([
+    0,
+    crc32("a"),
+    crc32("a"),
+  ]);
   expect(checksum).toBe(crc32("ab4 1 cd"));
   expect(lineageAfter("a-".repeat(MAX_LINEAGE_SAMPLES)).samples[0]?.index).toBe(MAX_LINEAGE_SAMPLES + 1);
 });
@@ -41,15 +45,15 @@ test("K5: the checksum covers the members of a configuration", () => {
 
 test("K8: a load hides the waypoints before it", () => {
   const { samples } = lineageAfter("a-b-");
-  expect(samplesSinceFullCopy(samples, 3)).toEqual([
-    { index: 1, checksum: SEVERED_LINEAGE_CHECKSUM },
+  expect(lineageSinceStandbyFullCopy(samples, 3)).toEqual([
+    { index: 1, checksum: NEVER_MATCHING_LINEAGE_CHECKSUM },
     ...samples.slice(2),
   ]);
 });
 
 test("a checkpoint keeps a lineage, and impossible ones are refused", () => {
   for (const lineage of ["a-", "a-b"].map(lineageAfter))
-    expect(decodeLineageFields(lineageFields(lineage))).toEqual(lineage);
+    expect(decodeLineageFields(encodeLineageFields(lineage))).toEqual(lineage);
   for (const fields of [
     [1, 0],
     [0, 0, 1, 1],

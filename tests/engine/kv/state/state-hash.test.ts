@@ -7,7 +7,7 @@ const IDS = { request: null, routed: null };
 const put = (key: string, value: string): Command => ({ kind: "put", key, value, ...IDS });
 
 function finish(hashing: IncrementalStateHash): string {
-  return hashing.step() ?? finish(hashing);
+  return hashing.advanceAndGetHashIfDone() ?? finish(hashing);
 }
 
 function logWith({
@@ -54,7 +54,7 @@ test("D2: many keys take several steps, and later entries do not count", () => {
   const log = Array.from({ length: 1500 }, (_, at) => put(`k${at}`, "v"));
   const machine = machineAfter(log);
   const hashing = machine.startHashing();
-  expect(hashing.step()).toBeNull();
+  expect(hashing.advanceAndGetHashIfDone()).toBeNull();
   applyAll(machine, [
     put("a", ""),
     put("k2", ""),

@@ -14,7 +14,7 @@ function storeAfterDeletions(segmentBytes: number): RevisionStore {
   store.writer.commit();
   for (const prefix of ["a", "b"]) {
     for (const _ of store.writer.deleteRange(prefixKeyRange(prefix), paceOf(store), () => {}))
-      store.reclaimer.reclaimStep(true);
+      store.spaceReclaimer.reclaimStep(true);
     store.writer.put("same revision", "", NO_LEASE);
     store.writer.commit();
     store.writer.put("b99", "again", NO_LEASE);
@@ -29,16 +29,18 @@ function contentOf(store: RevisionStore): unknown {
 }
 
 function reloaded(store: RevisionStore): RevisionStore {
-  const { segments, historyStart, revision, compactedRevision } = new FrozenStore(store, "segments");
+  const { segments, oldestChangeRevision, revision, compactedRevision } = new FrozenStore(store, "segments");
   const copy = new RevisionStore();
-  copy.restoreRevisions(revision, compactedRevision);
+  copy.setRevisionsAfterLoad(revision, compactedRevision);
   for (const { segment, info } of segments ?? []) {
     const bytes = Buffer.alloc(info.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);
     expect(info.recordCount).toBeGreaterThan(0);
-    expect(new SegmentLoader(copy, info, historyStart).loadRecords(bytes)).toBe(bytes.length);
+    expect(new SegmentLoader(copy, info, oldestChangeRevision).loadRecordsAndCountBytes(bytes)).toBe(
+      bytes.length,
+    );
   }
-  copy.restoreRevisions(revision, compactedRevision);
+  copy.setRevisionsAfterLoad(revision, compactedRevision);
   return copy;
 }
 

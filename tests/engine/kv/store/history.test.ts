@@ -1,7 +1,7 @@
 /** Histories of several pages. store-double.test.ts compares shorter ones with a second implementation. */
 import { expect, test } from "bun:test";
 import { Random } from "../../../../src/base/random.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { EVERY_KEY, put } from "../command-arbitrary.ts";
@@ -34,7 +34,7 @@ longTest("W3: each of thousands of changes can be read until it is compacted, al
       const at = random.int(first, revision);
       const key = [...latest.keys()][random.int(0, latest.size - 1)] ?? "";
       const expected = changes.findLast(([changed], place) => changed === key && place <= at - 2)?.[1];
-      const range = { ...EVERY_KEY, range: singleKey(key), revision: at };
+      const range = { ...EVERY_KEY, range: singleKeyRange(key), revision: at };
       expect([...rangeIn(machine.store, range).versions][0]?.value).toBe(expected);
     }
   };
@@ -89,7 +89,7 @@ test("S5: a key that was put and deleted in the compacted revision keeps both ch
   const machine = new KvStateMachine();
   const { store } = machine;
   store.writer.put("k", "v", 0n);
-  runAllSteps(store.writer.deleteRange(singleKey("k"), paceOf(store), () => {}));
+  runAllSteps(store.writer.deleteRange(singleKeyRange("k"), paceOf(store), () => {}));
   store.writer.commit();
   store.compact(2);
   tidy(store);
@@ -98,7 +98,7 @@ test("S5: a key that was put and deleted in the compacted revision keeps both ch
 });
 
 test("V3: a key that was deleted in the compacted revision and created again has a former version in format 4, as 08cada9 demands", () => {
-  const operation = { kind: "delete", range: singleKey("k"), wantsFormer: false } as const;
+  const operation = { kind: "delete", range: singleKeyRange("k"), wantsFormer: false } as const;
   const ids = { request: null, routed: null };
   const machine = new KvStateMachine();
   applyAll(machine, [

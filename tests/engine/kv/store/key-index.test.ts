@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { KeyTable } from "../../../../src/engine/kv/store/key-table.ts";
 import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -19,7 +19,7 @@ const ORDERS = {
 /** Sets the keys, or removes them from the index. */
 function change(store: RevisionStore, keys: readonly string[], value: string | null): void {
   for (const key of keys) {
-    if (value === null) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (value === null) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     else store.writer.put(key, value, 0n);
   }
   store.writer.commit();
@@ -68,7 +68,7 @@ test("a visit finds each key that stays once, while leaves are divided and remov
   const found: string[] = [];
   for (let rest: KeyRange | null = FULL_KEY_RANGE; rest !== null;) {
     const visited: string[] = [];
-    rest = store.index.visit(rest, 50, false, (id) => visited.push(store.liveVersion(id).key) > 0);
+    rest = store.index.visit(rest, 50, false, (id) => visited.push(store.versionWithValue(id).key) > 0);
     const stayed = visited.filter((key) => staying.has(key));
     found.push(...stayed);
     change(

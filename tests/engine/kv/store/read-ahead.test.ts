@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { buildResponseInSteps } from "../../../../src/api/etcd/long-result.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { Random } from "../../../../src/base/random.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -101,7 +101,7 @@ test.each<[string, (disk: StoreOnDisk) => unknown]>([
 test("a get reads its own value and nothing else, also after gets of its neighbours", () => {
   const { store, reads } = new StoreOnDisk(numbers(100), 100);
   for (const n of numbers(100)) {
-    const get = { ...EVERY_KEY, range: singleKey(keyOf(n)) };
+    const get = { ...EVERY_KEY, range: singleKeyRange(keyOf(n)) };
     encodeResult(runAllSteps(readRange(store, get, store.revision, store.newWorkBudget())));
   }
   expect(reads).toEqual(numbers(100).map(() => 100));

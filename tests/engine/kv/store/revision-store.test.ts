@@ -1,6 +1,6 @@
 import { describe, expect, spyOn, test } from "bun:test";
 import * as fc from "fast-check";
-import { prefixKeyRange, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
+import { prefixKeyRange, singleKeyRange, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -19,7 +19,7 @@ type Change = readonly [key: string, value: string | null];
 
 function change(store: RevisionStore, ...changes: readonly Change[]): void {
   for (const [key, value] of changes) {
-    if (value === null) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (value === null) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     else store.writer.put(key, value, NO_LEASE);
   }
   store.writer.commit();
@@ -127,7 +127,7 @@ describe("ranges", () => {
       const expected = keys.filter((key) => key.startsWith(prefix)).toSorted();
       expect(at(store, Infinity, prefixKeyRange(prefix))).toBe(expected.join(" "));
     }
-    expect(at(store, Infinity, singleKey("ab"))).toBe("ab");
+    expect(at(store, Infinity, singleKeyRange("ab"))).toBe("ab");
   });
 });
 
@@ -155,8 +155,8 @@ test("T3: a frozen store does not change, and is restored exactly", () => {
         const parsed = JSON.parse(section);
         expect("keys" in parsed ? keys.addKeys(parsed.keys) : keys.addChanges(parsed.changes)).toBe(true);
       }
-      expect(keys.finish(copy)).toBe(true);
-      copy.restoreRevisions(frozen.revision, frozen.compactedRevision);
+      expect(keys.tryPopulateStore(copy)).toBe(true);
+      copy.setRevisionsAfterLoad(frozen.revision, frozen.compactedRevision);
       frozen.release();
       expect(Array.from({ length: revision - oldest + 1 }, (_, n) => at(copy, oldest + n))).toEqual(expected);
     }),
@@ -227,14 +227,14 @@ test("I3: a deleted key is forgotten with its last change, and readers skip chan
   store.compact(4);
   tidy(store);
   expect(store.index.count(ALL)).toEqual({ live: 2, all: 2 });
-  expect([0, 1].map((count) => store.history.revisionAtOffset(count))).toEqual([4, null]);
+  expect([0, 1].map((count) => store.history.revisionOfNthOldestChange(count))).toEqual([4, null]);
 });
 
 test("I4: a step frees at most 2,048 changes", () => {
   const store = new RevisionStore();
   for (let n = 0; n < 3000; n += 1) change(store, ["a", "1"]);
   store.compact(store.revision);
-  const steps = [1, 2, 3].map(() => [store.reclaimer.reclaimStep(false), store.history.length]);
+  const steps = [1, 2, 3].map(() => [store.spaceReclaimer.reclaimStep(false), store.history.length]);
   expect(steps).toEqual([
     ["freed", 952],
     ["freed", 1],
@@ -285,8 +285,8 @@ test("B8: the versions from before the compacted revision come in the order of t
   const store = new RevisionStore();
   for (const key of "dbeac") change(store, [key, "1"]);
   store.compact(store.revision);
-  const ids = runAllSteps(new FrozenStore(store, "history").versionsBeforeHistory(paceOf(store)));
-  const versions = Array.from(ids, (id) => store.liveVersion(id));
+  const ids = runAllSteps(new FrozenStore(store, "history").versionIdsSurvivingCompaction(paceOf(store)));
+  const versions = Array.from(ids, (id) => store.versionWithValue(id));
   expect(Array.from(versions, ({ key, modRevision }) => `${key}@${modRevision}`)).toEqual([
     "d@2",
     "b@3",

@@ -8,7 +8,7 @@ function withBufferedRecord(): SegmentSet {
   const { writer, segments } = new RevisionStore();
   writer.put("a", "1", NO_LEASE);
   writer.commit();
-  expect([segments.takeUnwritten(), segments.hasPendingIo]).toEqual([[], false]);
+  expect([segments.claimSegmentsToFlush(), segments.hasPendingIo]).toEqual([[], false]);
   return segments;
 }
 
@@ -16,13 +16,13 @@ test("the buffers of a sealed segment are due to be written, although they are n
   const segments = withBufferedRecord();
   segments.seal(0);
   expect(segments.hasPendingIo).toBe(true);
-  expect(segments.takeUnwritten()).toHaveLength(1);
+  expect(segments.claimSegmentsToFlush()).toHaveLength(1);
 });
 
 test("a replaced store writes no buffers to the segments that are being closed", () => {
   const segments = withBufferedRecord();
   segments.seal(0);
-  segments.retireAll();
-  expect(segments.takeUnused()).toHaveLength(1);
-  expect(segments.takeUnwritten()).toHaveLength(0);
+  segments.markAllForClosing();
+  expect(segments.takeClosableSegments()).toHaveLength(1);
+  expect(segments.claimSegmentsToFlush()).toHaveLength(0);
 });

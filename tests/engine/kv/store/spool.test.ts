@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import * as fc from "fast-check";
-import { Spool } from "../../../../src/engine/kv/store/spool.ts";
+import { BufferedAppendFile } from "../../../../src/engine/kv/store/spool.ts";
 
 const CHUNK_BYTES = 16;
 
@@ -10,7 +10,7 @@ const step = fc.tuple(fc.constantFrom("copy", "share", "begin", "end"), fc.integ
 test("copied and shared bytes reach the file, and are readable meanwhile, also if writes are slow or short", () => {
   fc.assert(
     fc.property(fc.array(step, { minLength: 20, maxLength: 60 }), (steps) => {
-      const spool = new Spool();
+      const spool = new BufferedAppendFile();
       const shared: (readonly [given: Buffer, copy: Buffer])[] = [];
       let [all, file] = [Buffer.alloc(0), Buffer.alloc(0)];
       let writing: readonly Buffer[] | null = null;

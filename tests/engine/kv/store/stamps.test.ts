@@ -1,5 +1,9 @@
 import { expect, test } from "bun:test";
-import { decodeCommand, encodeCommand, withTime } from "../../../../src/engine/kv/commands/command-codec.ts";
+import {
+  decodeCommand,
+  encodeCommand,
+  withCommandTimestamp,
+} from "../../../../src/engine/kv/commands/command-codec.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { StampBlock } from "../../../../src/engine/kv/store/stamp-block.ts";
@@ -14,10 +18,10 @@ import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 function restarted(machine: Stamped): Stamped {
   const state = loaded(sectionsOf(machine), machine.appliedIndex);
   for (const segment of machine.store.segments.all()) {
-    const loader = new SegmentLoader(state.store, segment.info(), machine.store.historyStart);
+    const loader = new SegmentLoader(state.store, segment.info(), machine.store.oldestChangeRevision);
     const keys = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(keys, 0, keys.length, 0);
-    expect(loader.loadRecords(keys)).toBe(keys.length);
+    expect(loader.loadRecordsAndCountBytes(keys)).toBe(keys.length);
     loader.segment.values.file = {
       readInto: (...place) => segment.values.readInto(...place),
       throwCorruption: () => expect.unreachable(),
@@ -30,7 +34,8 @@ function restarted(machine: Stamped): Stamped {
 
 function hashOf(machine: Stamped): string {
   const hashing = machine.startHashing();
-  for (let hash = hashing.step(); ; hash = hashing.step()) if (hash !== null) return hash;
+  for (let hash = hashing.advanceAndGetHashIfDone(); ; hash = hashing.advanceAndGetHashIfDone())
+    if (hash !== null) return hash;
 }
 
 function filled(firstAuthor = "10.0.0.1 first"): Stamped {
@@ -91,14 +96,14 @@ test("G6: a damaged block is replaced by the copy of another member, and a lost 
   const { segments, stamps } = machine.store;
   segments.damagedValues.onDamageFound = () => {};
   const damage = (revision: number) => {
-    const record = stamps.blockRecordFor(revision) ?? expect.unreachable();
+    const record = stamps.storedStampBlockFor(revision) ?? expect.unreachable();
     return segments.damagedValues.recordDamage(record.id, record, "damaged");
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);
   segments.repairValue(damaged, readValueForRepair(other.store, damaged.identity) as Buffer);
-  damage(200).copySearchState = "lost";
-  while (machine.store.reclaimer.reclaimStep(true) !== null);
+  damage(200).intactCopySearchState = "lost";
+  while (machine.store.spaceReclaimer.reclaimStep(true) !== null);
   expect(segments.damagedValues.unrepaired.size).toBe(0);
   const next = restarted(machine);
   expect([100, 200].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([100, undefined]);
@@ -111,9 +116,9 @@ test("D1: a command that is proposed again leaves its first entry as it is", () 
     null,
     "::1",
   );
-  const entries = [withTime(bytes, 1000), withTime(bytes, 2000)];
+  const entries = [withCommandTimestamp(bytes, 1000), withCommandTimestamp(bytes, 2000)];
   expect(entries.map(decodeCommand)).toMatchObject([1000, 2000].map((timeMs) => ({ timeMs, author: "::1" })));
-  expect(() => decodeCommand(withTime(bytes, NaN))).toThrow("the time of an entry is invalid");
+  expect(() => decodeCommand(withCommandTimestamp(bytes, NaN))).toThrow("the time of an entry is invalid");
 });
 
 test("H2: from cluster version 4 on, stamps follow a large step back, which a restart remembers", () => {
@@ -134,7 +139,7 @@ test("a frozen store yields its full blocks of stamps, and throws if one is give
   const { store } = filled();
   const frozen = new FrozenStore(store, "keys");
   const base = Uint32Array.of(store.versionIdAt("old", Infinity) ?? expect.unreachable());
-  const blocks = runAllSteps(frozen.stampBlocks(base, store.newWorkBudget()));
+  const blocks = runAllSteps(frozen.findRevisionStampBlocks(base, store.newWorkBudget()));
   expect([...blocks()][0]?.toString()).toContain("10.0.0.1 first");
   store.stamps.readEncodedBlock = () => null;
   expect(() => [...blocks()]).toThrow("given up meanwhile");
@@ -144,7 +149,7 @@ test("a frozen store leaves out its newest block of stamps, even if later writes
   const machine = filled();
   const { store } = machine;
   const blocksOf = (frozen: FrozenStore): Buffer[] => [
-    ...runAllSteps(frozen.stampBlocks(new Uint32Array(), store.newWorkBudget()))(),
+    ...runAllSteps(frozen.findRevisionStampBlocks(new Uint32Array(), store.newWorkBudget()))(),
   ];
   const before = blocksOf(new FrozenStore(store, "history"));
   const overtaken = new FrozenStore(store, "history");

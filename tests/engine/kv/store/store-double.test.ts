@@ -163,7 +163,7 @@ longTest(
             tidy(machine.store);
           } else if (each === "freeze") {
             frozen?.state.release();
-            frozen = { state: machine.freeze(), content: readable(machine) };
+            frozen = { state: machine.openFrozenView(), content: readable(machine) };
           } else if (each === "thaw") {
             if (frozen === null) continue;
             expect(readable(machineFrom(frozen.state.sections(), frozen.state.appliedIndex))).toEqual(

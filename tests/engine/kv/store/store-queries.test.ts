@@ -1,6 +1,6 @@
 /** What questions about a range cost. store-double.test.ts checks their answers. */
 import { expect, spyOn, test } from "bun:test";
-import { isInRange, prefixKeyRange, singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { isInRange, prefixKeyRange, singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { runAllSteps, WorkBudget } from "../../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
@@ -42,9 +42,9 @@ test("I4: a count at an old revision pauses after many changes, and not after a 
 test("I4: the changes of a key with many versions are not all looked at before the first one is read", () => {
   const versions = 5000;
   const store = storeAfter(Array.from({ length: versions }, () => "k"));
-  const changes = store.changesOf(singleKey("k"), 2, paceOf(store));
+  const changes = store.changeNumbersInKeyRange(singleKeyRange("k"), 2, paceOf(store));
   expect(rowReads(store, () => changes[Symbol.iterator]().next())).toBeLessThan(100);
-  expect(changesIn(store, singleKey("k"), 2).length).toBe(versions);
+  expect(changesIn(store, singleKeyRange("k"), 2).length).toBe(versions);
 });
 
 test("I4: the changes of a quiet prefix cost neither all its keys nor the history of other keys", () => {
@@ -64,7 +64,7 @@ test.each([1, 8, 64])("the changes of a range are those of the history, in steps
   store.index.maxKeysPerLeaf = 4;
   for (let n = 0; n < 1500; n++) {
     const key = n % 23 < 2 ? `m${(n * n) % 37}` : `${"az"[n % 2]}${n % 11}`;
-    if (n % 5 === 0) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (n % 5 === 0) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     else store.writer.put(key, "", NO_LEASE);
     // The last transaction is still running.
     if (n % 3 === 0 && n < 1450) store.writer.commit();
@@ -103,7 +103,7 @@ test("old versions are found in any order, while their key changes and older one
     check(oldest);
     unpin();
     tidy(store);
-    if (round % 2 === 1) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (round % 2 === 1) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
     storeAfter(
       listed(200, () => "other"),
       store,

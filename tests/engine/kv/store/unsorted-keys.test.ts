@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { runAllSteps } from "../../../../src/engine/kv/steps.ts";
 import { KeyIndexBuilder } from "../../../../src/engine/kv/store/index/unsorted-keys.ts";
@@ -12,15 +12,17 @@ function reloaded(store: RevisionStore, seed: number): RevisionStore {
   const copy = new RevisionStore();
   copy.index.maxKeysPerLeaf = 4;
   copy.leases.grant(7n, 1);
-  copy.restoreRevisions(store.revision, 0);
+  copy.setRevisionsAfterLoad(store.revision, 0);
   const unsorted = new KeyIndexBuilder(copy.keys, store.history.length, seed);
   for (const segment of store.segments.all()) {
     const bytes = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(bytes, 0, bytes.length, 0);
-    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).loadRecords(bytes)).toBe(bytes.length);
+    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).loadRecordsAndCountBytes(bytes)).toBe(
+      bytes.length,
+    );
   }
   unsorted.sortInto(copy.index);
-  copy.restoreRevisions(store.revision, 0);
+  copy.setRevisionsAfterLoad(store.revision, 0);
   return copy;
 }
 
@@ -58,7 +60,7 @@ test("keys that are sorted after the last record give the same store as keys tha
     for (const [at, key] of keys.entries()) {
       store.writer.put(key, "", at % 3 === 0 ? 7n : NO_LEASE);
       store.writer.commit();
-      if (at % 4 === 0) runAllSteps(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+      if (at % 4 === 0) runAllSteps(store.writer.deleteRange(singleKeyRange(key), paceOf(store), () => {}));
       store.writer.commit();
     }
     expect(contentOf(reloaded(store, seed), keys)).toEqual(contentOf(store, keys));

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import {
   NO_VERSION,
-  PREVIOUS_ID_FIELD,
+  PREVIOUS_VERSION_ID_COLUMN,
   VersionTable,
 } from "../../../../src/engine/kv/store/version-table.ts";
 
@@ -9,7 +9,7 @@ test("an internal record in a reused row has no previous version", () => {
   const versions = new VersionTable();
   const freed = [versions.allocate(), versions.allocate()];
   for (const id of freed) versions.free(id);
-  const reused = versions.allocateKeyless(0, 64, 1);
+  const reused = versions.allocateRowForInternalRecord(0, 64, 1);
   expect(freed).toContain(reused);
-  expect(versions.get(reused, PREVIOUS_ID_FIELD)).toBe(NO_VERSION);
+  expect(versions.get(reused, PREVIOUS_VERSION_ID_COLUMN)).toBe(NO_VERSION);
 });

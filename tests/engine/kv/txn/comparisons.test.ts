@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { decodeOperation, encodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
 import type { TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
@@ -13,7 +13,7 @@ describe("comparisons", () => {
     const numbers = ["version", "createRevision", "modRevision"] as const;
     apply(machine, transaction(numbers.map(isZero), [put("a", "yes")], [put("a", "no")]));
     const value = {
-      range: singleKey("missing"),
+      range: singleKeyRange("missing"),
       field: "value",
       relation: "notEqual",
       operand: "x",
@@ -34,7 +34,7 @@ describe("comparisons", () => {
   test("transactions within a transaction compare with the store as it was before", () => {
     const machine = new KvStateMachine();
     const inner = transaction(
-      [{ ...isZero("version"), range: singleKey("a") }],
+      [{ ...isZero("version"), range: singleKeyRange("a") }],
       [put("b", "new")],
       [put("b", "old")],
     );
@@ -54,7 +54,7 @@ test.each([
   const holds = (operand: number): boolean => {
     const outcome = outcomeIn(
       machine.store,
-      transaction([{ range: singleKey("k"), field: "modRevision", relation, operand }], []),
+      transaction([{ range: singleKeyRange("k"), field: "modRevision", relation, operand }], []),
     );
     return outcome.kind === "done" && outcome.result.succeeded;
   };
@@ -77,7 +77,7 @@ test.each([3, 600, 70_000])(
       };
       for (const relation of ["equal", "notEqual", "less", "greater"] as const) {
         const sent = encodeOperation(
-          transaction([{ range: singleKey("k"), field: "value", relation, operand }], []),
+          transaction([{ range: singleKeyRange("k"), field: "value", relation, operand }], []),
         );
         const decoded = decodeOperation(new MessageCursor(sent)) as TxnOperation;
         expect(encodeOperation(decoded).equals(sent)).toBe(true);

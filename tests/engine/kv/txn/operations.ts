@@ -1,4 +1,4 @@
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type {
@@ -15,7 +15,7 @@ export function put(key: string, value: string | null, more: Partial<PutOperatio
 }
 
 export function read(key: string, more: Partial<RangeOperation> = {}): RangeOperation {
-  return { ...EVERY_KEY, range: singleKey(key), ...more };
+  return { ...EVERY_KEY, range: singleKeyRange(key), ...more };
 }
 
 export function transaction(
@@ -34,5 +34,5 @@ export function apply(machine: KvStateMachine, operation: Exclude<KvOperation, R
 }
 
 export function isZero(field: "version" | "createRevision" | "modRevision"): TxnComparison {
-  return { range: singleKey("missing"), field, relation: "equal", operand: 0 };
+  return { range: singleKeyRange("missing"), field, relation: "equal", operand: 0 };
 }

@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { DEFAULT_TUNING } from "../../../../src/engine/kv/store/tuning.ts";
+import { DEFAULT_STORE_TUNING } from "../../../../src/engine/kv/store/tuning.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY, put, putMany, routedCall } from "../command-arbitrary.ts";
@@ -17,7 +17,7 @@ function transaction(...success: KvOperation[]) {
 
 /** Applies a transaction twice, and reads its answer after further writes and a compaction. */
 function run(stepKeys: number, operations: KvOperation[]) {
-  const machine = new KvStateMachine(undefined, { ...DEFAULT_TUNING, stepKeys });
+  const machine = new KvStateMachine(undefined, { ...DEFAULT_STORE_TUNING, stepKeys });
   const { store } = machine;
   applyAll(machine, [
     putMany(Array.from({ length: 1500 }, (_, n) => [`k${n}`, "v"] as const)),

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { decodeOperation, encodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
 import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
@@ -38,11 +38,11 @@ const OPERATIONS: readonly KvOperation[] = [
   transaction(
     [
       { range: { start: "a", end: "b" }, field: "value", relation: "less", operand: "x" },
-      { range: singleKey("a"), field: "lease", relation: "notEqual", operand: 9_007_199_254_740_993n },
-      { range: singleKey("a"), field: "modRevision", relation: "greater", operand: 7 },
+      { range: singleKeyRange("a"), field: "lease", relation: "notEqual", operand: 9_007_199_254_740_993n },
+      { range: singleKeyRange("a"), field: "modRevision", relation: "greater", operand: 7 },
     ],
     [put("a", "1"), transaction([], [read("b")])],
-    [{ kind: "delete", range: singleKey("a"), wantsFormer: false }],
+    [{ kind: "delete", range: singleKeyRange("a"), wantsFormer: false }],
   ),
 ];
 
@@ -78,11 +78,15 @@ function many(count: number): KvOperation[] {
 describe("a request that etcd refuses is refused with the same text:", () => {
   test.each([
     ["no key to put", put("", "1"), "key is not provided"],
-    ["no key to delete", { kind: "delete", range: singleKey(""), wantsFormer: false }, "key is not provided"],
+    [
+      "no key to delete",
+      { kind: "delete", range: singleKeyRange(""), wantsFormer: false },
+      "key is not provided",
+    ],
     ["no key to read", read(""), "key is not provided"],
     [
       "no key to compare",
-      transaction([{ ...isZero("version"), range: singleKey("") }], []),
+      transaction([{ ...isZero("version"), range: singleKeyRange("") }], []),
       "key is not provided",
     ],
     ["128 operations", transaction([], many(128)), "accepted"],

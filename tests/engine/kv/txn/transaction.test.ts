@@ -1,9 +1,13 @@
 import { describe, expect, test } from "bun:test";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { KvStateMachine, type ApplyResult } from "../../../../src/engine/kv/state-machine.ts";
-import type { KvOperation, RangeOperation, VersionField } from "../../../../src/engine/kv/txn/transaction.ts";
+import type {
+  KvOperation,
+  RangeOperation,
+  KeyValueFieldName,
+} from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY, put as putCommand, putMany } from "../command-arbitrary.ts";
 import { machineFrom, sectionsOf } from "../machines.ts";
 import { outcomeIn, rangeIn } from "../stores.ts";
@@ -36,7 +40,7 @@ describe("a transaction", () => {
 
   test("S5: may put a key and delete it, and can be restored from a snapshot then", () => {
     const machine = new KvStateMachine();
-    const deletion = { kind: "delete", range: singleKey("a"), wantsFormer: false } as const;
+    const deletion = { kind: "delete", range: singleKeyRange("a"), wantsFormer: false } as const;
     apply(machine, transaction([], [transaction([], [put("a", "1")]), transaction([], [deletion])]));
     const restored = machineFrom(sectionsOf(machine), 1);
     expect([restored.revision, restored.get("a")]).toEqual([2, undefined]);
@@ -63,7 +67,7 @@ describe("a transaction", () => {
       const all = read("", { range: { start: "large/", end: null }, countOnly: true });
       apply(machine, { kind: "delete", range: { start: "small/", end: null }, wantsFormer: false });
       apply(machine, put("a", "1"));
-      const frozen = machine.freeze();
+      const frozen = machine.openFrozenView();
       const ids = { request: null, routed: null };
       machine.apply(35, { kind: "compact", revision: machine.revision, ...ids });
       const restored = machineFrom(sectionsOf(machine), 35);
@@ -107,7 +111,10 @@ describe("a transaction", () => {
 
   test("C1: gets its first answer again when a frontend repeats it, also if it changed nothing", () => {
     const machine = new KvStateMachine();
-    const create = transaction([{ ...isZero("version"), range: singleKey("lock") }], [put("lock", "mine")]);
+    const create = transaction(
+      [{ ...isZero("version"), range: singleKeyRange("lock") }],
+      [put("lock", "mine")],
+    );
     const command = {
       kind: "operation",
       operation: create,
@@ -120,7 +127,7 @@ describe("a transaction", () => {
     expect(again).toEqual({ ...first, kind: "repeated" } as ApplyResult);
     const late = { ...command, routed: { routerId: 4, routerCall: 2, pending: 1 } };
     const lateAnswer = machine.apply(3, late);
-    apply(machine, { kind: "delete", range: singleKey("lock"), wantsFormer: false });
+    apply(machine, { kind: "delete", range: singleKeyRange("lock"), wantsFormer: false });
     expect(machine.apply(5, late)).toEqual({ ...lateAnswer, kind: "repeated" } as ApplyResult);
     expect(machine.keyCount).toBe(0);
   });
@@ -131,7 +138,7 @@ describe("a range", () => {
     const machine = new KvStateMachine();
     machine.apply(1, { kind: "grantLease", lease: 7n, ttlSeconds: 10, request: null, routed: null });
     apply(machine, put("a", "1", { lease: 7n }));
-    const shown = (sortBy: VersionField): string =>
+    const shown = (sortBy: KeyValueFieldName): string =>
       rangeIn(machine.store, read("a", { keysOnly: true, sortBy })).versions.includedFields;
     expect([shown("key"), shown("value")]).toEqual(["keys", "keysAndLeases"]);
   });
@@ -141,7 +148,7 @@ describe("a range", () => {
     machine.apply(1, { kind: "grantLease", lease: 7n, ttlSeconds: 10, request: null, routed: null });
     apply(machine, put("a", "1", { lease: 7n }));
     apply(machine, put("a", "2", { lease: 7n }));
-    apply(machine, { kind: "delete", range: singleKey("a"), wantsFormer: false });
+    apply(machine, { kind: "delete", range: singleKeyRange("a"), wantsFormer: false });
     const options: readonly Partial<RangeOperation>[] = [
       {},
       { limit: 1 },
@@ -153,7 +160,7 @@ describe("a range", () => {
     ];
     for (const option of options) {
       for (const revision of [0, 1, 2, 3]) {
-        const [one, longer] = [singleKey("a"), { start: "a", end: "b" }].map((range) =>
+        const [one, longer] = [singleKeyRange("a"), { start: "a", end: "b" }].map((range) =>
           encodeResult(rangeIn(machine.store, read("a", { ...option, revision, range }))),
         );
         expect(one).toEqual(longer as Buffer);
@@ -163,7 +170,7 @@ describe("a range", () => {
 
   test("within a transaction has the next revision as soon as something has changed", () => {
     const store = new RevisionStore();
-    const missing = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
+    const missing = { kind: "delete", range: singleKeyRange("b"), wantsFormer: false } as const;
     const outcome = outcomeIn(
       store,
       transaction([], [read("a"), missing, put("a", "1"), read("a"), missing]),
@@ -177,7 +184,7 @@ describe("a range", () => {
 });
 
 describe("C1: a late duplicate gets the first result and changes nothing, although it could take effect now:", () => {
-  const deletion = { kind: "delete", range: singleKey("later"), wantsFormer: true } as const;
+  const deletion = { kind: "delete", range: singleKeyRange("later"), wantsFormer: true } as const;
   const contents = [
     ["a put", { kind: "put", key: "later", value: "no" }],
     ["a batch", { kind: "putMany", writes: [{ key: "later", value: "no" }] }],
@@ -244,7 +251,7 @@ test("a result may have exactly 32 MiB, of the values that it returns and 256 by
   store.writer.put("b", "beyond the limit", NO_LEASE);
   store.writer.commit();
   const full = Array.from({ length: 64 }, () => ({ ...EVERY_KEY, limit: 1 }));
-  const deletion = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
+  const deletion = { kind: "delete", range: singleKeyRange("b"), wantsFormer: false } as const;
   const outcomeOf = (...operations: KvOperation[]) => outcomeIn(store, transaction([], operations)).kind;
   expect(outcomeOf(...full.slice(1), EVERY_KEY)).toBe("refused");
   expect(outcomeOf(...full, read("b"))).toBe("refused");

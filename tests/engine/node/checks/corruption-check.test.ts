@@ -1,10 +1,10 @@
 import { expect, spyOn, test } from "bun:test";
 import { setImmediate } from "node:timers/promises";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { CORRUPT_ALARM, UNKNOWN_MEMBER_ID, type Alarm } from "../../../../src/engine/kv/cluster-info.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { CorruptionCheck } from "../../../../src/engine/node/checks/corruption-check.ts";
-import type { HashState, PeerReply } from "../../../../src/engine/node/peer-message.ts";
+import type { HashStateRequest, PeerReply } from "../../../../src/engine/node/peer-message.ts";
 import { StateHasher } from "../../../../src/engine/node/checks/state-hasher.ts";
 import { simulate } from "../../../../src/sim/simulation.ts";
 import { CorruptStateError } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
@@ -24,8 +24,8 @@ async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   await cluster.finish(cluster.node(0).execute(put("a", "right")));
   await cluster.clock.advance(100);
   for (const id of damaged) {
-    const { store } = defined(cluster.machines.get(id), "a member");
-    store.writer.restoreVersion("a", defined(store.get("a"), "the key"), `wrong${id}`, false);
+    const { store } = requireDefined(cluster.machines.get(id), "a member");
+    store.writer.addLoadedVersion("a", requireDefined(store.get("a"), "the key"), `wrong${id}`, false);
   }
   await cluster.clock.advance(2000);
   return cluster;
@@ -98,7 +98,11 @@ longTest("D2: a simulated cluster raises the alarm when every other process hash
 async function roundsWith(alarm: Alarm, reply: PeerReply | null): Promise<readonly number[]> {
   const rounds: number[] = [];
   const status = { id: 0, role: "leader", currentTerm: 1, lastLogIndex: 5, configuration: members([0, 1]) };
-  const send = (_to: number, { round }: HashState, settle: (reply: PeerReply | null) => void): void => {
+  const send = (
+    _to: number,
+    { round }: HashStateRequest,
+    settle: (reply: PeerReply | null) => void,
+  ): void => {
     rounds.push(round);
     settle(reply);
   };
@@ -138,7 +142,7 @@ test.each<[string, Alarm]>([
 test("a member that stops gives up the hash that it has begun", async () => {
   const cluster = await ledByServer0(3);
   const node = cluster.node(1);
-  const { pins } = defined(cluster.machines.get(1), "a member").store.segments;
+  const { pins } = requireDefined(cluster.machines.get(1), "a member").store.segments;
   await node.handleRequest({ kind: "hashState", index: node.appliedIndex, round: 1 });
   expect(pins.size).toBe(1);
   const stopped = node.stop();

@@ -60,7 +60,7 @@ test("D5: two histories form no majority, and without one no member ends", async
   cluster.isolate(0);
   await cluster.clock.advance(1000);
   expect(cluster.count("becameLeader")).toBe(elections);
-  expect(cluster.node(1).divergenceGuard.hasRecentConflictWith(2)).toBe(true);
+  expect(cluster.node(1).divergenceGuard.recentlySawDivergedLogOf(2)).toBe(true);
   expect(cluster.failures).toEqual([]);
 });
 

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { LeaderCrashDetector } from "../../../../src/engine/node/checks/leader-watch.ts";
 import type { PeerReply } from "../../../../src/engine/node/peer-message.ts";
-import type { ConnectionEnd } from "../../../../src/engine/node/transport.ts";
+import type { DisconnectReason } from "../../../../src/engine/node/transport.ts";
 import type { MemberId } from "../../../../src/engine/raft/entry.ts";
 import { TestServer } from "../../raft/harness.ts";
 import { appendEntries } from "../../raft/raft-values.ts";
@@ -10,18 +10,18 @@ import { appendEntries } from "../../raft/raft-values.ts";
 /** Server 0, which follows server 1. Its election timeout is 10 ticks, and heartbeats come every 3. */
 class Follower {
   readonly server = new TestServer({});
-  readonly connections = new Map<MemberId, (end: ConnectionEnd) => void>();
+  readonly connections = new Map<MemberId, (end: DisconnectReason) => void>();
   readonly questions: ((reply: PeerReply | null) => void)[] = [];
   attempts = 0;
   readonly watch = new LeaderCrashDetector({
     raft: this.server.runTurn((raft) => raft),
     raftOptions: { heartbeatTicks: 3 },
     tickMs: 50,
-    catchUp: () => {},
+    runSkippedTicks: () => {},
     wake: () => {},
     transport: {
       send: (_to, _request, settle) => void this.questions.push(settle),
-      openIdleConnection: (to, onEnd) => {
+      connectToDetectPeerExit: (to, onEnd) => {
         this.attempts += 1;
         this.connections.set(to, onEnd);
         return () => void this.connections.delete(to);
@@ -43,7 +43,7 @@ class Follower {
   }
 
   /** Lets each attempt to connect end with `end`, if that is given. */
-  tick(ticks = 1, end?: ConnectionEnd): void {
+  tick(ticks = 1, end?: DisconnectReason): void {
     for (let i = 0; i < ticks; i += 1) {
       this.server.tick();
       this.watch.tick();
@@ -51,8 +51,8 @@ class Follower {
     }
   }
 
-  end(end: ConnectionEnd): void {
-    const onEnd = defined(this.connections.get(1), "a connection to the leader");
+  end(end: DisconnectReason): void {
+    const onEnd = requireDefined(this.connections.get(1), "a connection to the leader");
     this.connections.delete(1);
     onEnd(end);
   }

@@ -176,12 +176,12 @@ test("D5: a forked candidate is reported once, for ten seconds or until it agree
   const mayStand = (history?: LogHistory): boolean =>
     admits({ kind: "requestVote", candidateId: 1, history });
   expect([undefined, SAME, OTHER, OTHER, OTHER].map(mayStand)).toEqual([true, true, false, false, false]);
-  expect([node.onEvent.mock.calls.length, guard.hasRecentConflictWith(1)]).toEqual([1, true]);
+  expect([node.onEvent.mock.calls.length, guard.recentlySawDivergedLogOf(1)]).toEqual([1, true]);
   node.clock.stall(10_000);
-  expect(guard.hasRecentConflictWith(1)).toBe(false);
+  expect(guard.recentlySawDivergedLogOf(1)).toBe(false);
   mayStand(OTHER);
   admits({ runId: 8, history: SAME });
-  expect(guard.hasRecentConflictWith(1)).toBe(false);
+  expect(guard.recentlySawDivergedLogOf(1)).toBe(false);
 });
 
 test("D5: a leader sends its history until it is accepted, and again after a lost reply or a refusal", async () => {
@@ -202,10 +202,10 @@ test("D5: a member is told that it is outvoted only after one committed alarm, a
   await Promise.all([exchange(replyWith(OTHER)), exchange(replyWith(OTHER))]);
   expect(await exchange(replyWith(OTHER))).toMatchObject({ history: { outvoted: undefined } });
   expect(await exchange(replyWith(OTHER))).toMatchObject({ history: { outvoted: OTHER.checksum } });
-  expect([execute.mock.calls.length, guard.hasRecentConflictWith(1)]).toEqual([2, true]);
+  expect([execute.mock.calls.length, guard.recentlySawDivergedLogOf(1)]).toEqual([2, true]);
   await exchange(replyWith(historyOf("1y")));
   await exchange(replyWith());
-  expect([execute.mock.calls.length, guard.hasRecentConflictWith(1)]).toEqual([3, false]);
+  expect([execute.mock.calls.length, guard.recentlySawDivergedLogOf(1)]).toEqual([3, false]);
   await exchange(null);
   expect(await exchange(null)).toMatchObject({ history: { outvoted: undefined } });
 });

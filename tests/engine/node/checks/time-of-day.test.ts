@@ -32,6 +32,6 @@ test.each([
   ["nor does a non-voter", RIGHT, { 5: BEHIND }, RIGHT],
 ])("H5: %s", (_, ownMs, reports, expected) => {
   const { time, events } = leader(ownMs, reports);
-  expect([time.now(), time.now()]).toEqual([expected, expected]);
+  expect([time.nowEpochMs(), time.nowEpochMs()]).toEqual([expected, expected]);
   expect(events).toEqual(ownMs === expected ? [] : [{ kind: "clockDiffers", aheadMs: ownMs - expected }]);
 });

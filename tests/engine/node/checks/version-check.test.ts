@@ -1,7 +1,7 @@
 import { expect, mock, test } from "bun:test";
 import { programTooOldError } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Transport } from "../../../../src/engine/node/transport.ts";
-import { VersionCheck } from "../../../../src/engine/node/checks/version-check.ts";
+import { ClusterVersionMonitor } from "../../../../src/engine/node/checks/version-check.ts";
 import { FakeContext } from "../fake-context.ts";
 import { fill, ledByServer0, NodeCluster } from "../node-cluster.ts";
 
@@ -104,7 +104,7 @@ test("V2: a round begins only when the previous one has ended", async () => {
     transport: { send },
     supportedVersion: () => 2,
   });
-  const check = new VersionCheck(node.context, async () => {});
+  const check = new ClusterVersionMonitor(node.context, async () => {});
   const askedAfterPause = async (): Promise<number> => {
     await node.pass(1000);
     check.pollIfDue(node.context.raft.status());

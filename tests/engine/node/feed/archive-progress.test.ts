@@ -5,7 +5,7 @@ import { VirtualClock } from "../virtual-clock.ts";
 test("one archive too many is refused, and the known ones still report", () => {
   const progress = new ArchiveProgress(new VirtualClock());
   const report = (n: number): boolean =>
-    progress.recordReport({
+    progress.tryRecordAgentReport({
       agentId: `agent ${n}`,
       archive: `archive ${n}`,
       archivedIndex: 0,

@@ -20,9 +20,9 @@ test("a mark has the time of its own entry while the next entry runs in steps", 
   const operation = { kind: "delete", range: prefixKeyRange("k"), wantsFormer: false } as const;
   machine.beginApply(101, { kind: "operation", operation, request: null, routed: null, timeMs: 5000 });
   expect(machine.isApplying).toBe(true);
-  expect(feed.currentSummary).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
+  expect(feed.currentStateSummary).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
   while (machine.isApplying) machine.resumeApply();
-  expect(feed.currentSummary).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
+  expect(feed.currentStateSummary).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
 });
 
 test("the newest 4096 marks are kept, one for each index", () => {
@@ -41,7 +41,7 @@ test("K7: only a write from before the start may be older than the lag says", ()
   const raft = { status: () => ({ lastLogIndex: 2 }) };
   const feed = new LogFeed(Object.assign(new FakeContext(), { raft }).context);
   const mayLagMoreAt = (index: number): boolean | undefined => {
-    feed.archiveProgress.recordReport({ agentId: "a", archivedIndex: index - 1, neededIndex: index });
+    feed.archiveProgress.tryRecordAgentReport({ agentId: "a", archivedIndex: index - 1, neededIndex: index });
     feed.onEntryApplied(
       { index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } },
       put("k", "v"),

@@ -46,7 +46,7 @@ async function singleServer(): Promise<Machine> {
       maxBatchEntries: 4096,
       maxBatchBytes: UNIT,
       maxInflight: 8,
-      maxCommittedPerBatch: 2048,
+      maxEntriesPerApplyBatch: 2048,
       randomInt: (min) => min,
     },
     tickMs: 10,
@@ -58,7 +58,7 @@ async function singleServer(): Promise<Machine> {
     },
     history: compactor,
     // Held files have a budget of their own.
-    holds: { budgetBytes: 0, keepForCopyToolsMs: 0 },
+    holds: { budgetBytes: 0, keepForExternalDirCopyMs: 0 },
     snapshots: {
       entries: 100_000,
       bytes: 16 * UNIT,
@@ -67,7 +67,12 @@ async function singleServer(): Promise<Machine> {
       chunkBytes: UNIT / 4,
     },
     clock,
-    transport: { send: () => {}, setPeers: () => {}, openIdleConnection: () => () => {}, close: () => {} },
+    transport: {
+      send: () => {},
+      setPeers: () => {},
+      connectToDetectPeerExit: () => () => {},
+      close: () => {},
+    },
     storage,
     diskSpace,
     recovered,

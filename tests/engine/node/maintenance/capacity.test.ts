@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { parseConfig } from "../../../../src/base/config/config.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import { Capacity } from "../../../../src/engine/node/maintenance/capacity.ts";
+import { StoreCapacity } from "../../../../src/engine/node/maintenance/capacity.ts";
 import type { Clock } from "../../../../src/base/clock.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
 import { Compactor } from "../../../../src/engine/node/maintenance/compactor.ts";
@@ -19,7 +19,10 @@ function member(settings: string) {
   const apply = async (command: Command): Promise<unknown> =>
     machine.apply(machine.appliedIndex + 1, command);
   const freeCompacted = async (): Promise<void> => tidy(machine.store);
-  const capacity = new Capacity(0, machine, config, { propose: apply, freeCompactedVersions: freeCompacted });
+  const capacity = new StoreCapacity(0, machine, config, {
+    propose: apply,
+    freeCompactedVersions: freeCompacted,
+  });
   return { machine, apply, capacity, compactor: new Compactor(machine, config, capacity) };
 }
 
@@ -54,13 +57,13 @@ test("dead records count against the disk, but not against a quota", () => {
 test("a write beyond the quota raises NOSPACE, and the state machine refuses it", async () => {
   const { capacity, apply } = member("[Limits]\nquota_backend_bytes = 1000");
   const large = put("a", "x".repeat(600));
-  expect(capacity.limitExceededBy(large)).toBeNull();
+  expect(capacity.limitThatCommandWouldExceed(large)).toBeNull();
   await apply(large);
   expect([
-    capacity.limitExceededBy(large),
-    capacity.limitExceededBy({ kind: "compact", revision: 2, ...IDS }),
+    capacity.limitThatCommandWouldExceed(large),
+    capacity.limitThatCommandWouldExceed({ kind: "compact", revision: 2, ...IDS }),
   ]).toEqual(["quota", null]);
-  expect(await capacity.refusalForSpace(large)).toBeNull();
+  expect(await capacity.freeSpaceOrRefuse(large)).toBeNull();
   expect(await apply(large)).toEqual({ kind: "refused", why: "noSpace" });
 });
 
@@ -69,8 +72,11 @@ test("I7: compacted versions do not count against the quota, although they are n
   const large = put("a", "x".repeat(400));
   for (const command of [large, large, { kind: "compact", revision: 3, ...IDS } as const])
     await apply(command);
-  expect([capacity.limitExceededBy(large), capacity.usedFractionOfLimit]).toEqual(["quota", 0.89]);
-  expect(await capacity.refusalForSpace(large)).toBeNull();
+  expect([capacity.limitThatCommandWouldExceed(large), capacity.usedFractionOfTightestLimit]).toEqual([
+    "quota",
+    0.89,
+  ]);
+  expect(await capacity.freeSpaceOrRefuse(large)).toBeNull();
   expect(machine.clusterInfo.alarms).toEqual([]);
 });
 
@@ -81,10 +87,10 @@ test("I7: new keys are refused before their references run out, however much mem
   await apply(put("short"));
   expect([keys.bufferCount, capacity.maxIndexBytes]).toEqual([5, 256 * GIB]);
   Object.defineProperty(keys, "bufferCount", { value: 2 ** 19 - 2 ** 16 });
-  expect(await capacity.refusalForSpace(put("new"))).toEqual({
+  expect(await capacity.freeSpaceOrRefuse(put("new"))).toEqual({
     message: expect.stringMatching(/^no new keys: .* 458752 buffers/),
   });
-  expect(await capacity.refusalForSpace(put("short"))).toBeNull();
+  expect(await capacity.freeSpaceOrRefuse(put("short"))).toBeNull();
 });
 
 test("D1: before the index is full the history must shrink; then only new keys are refused", () => {
@@ -92,9 +98,9 @@ test("D1: before the index is full the history must shrink; then only new keys a
   let count = 0;
   while (machine.store.memoryBytes < 950_000) void apply(put(`k${count++}`));
   expect(compactor.revisions).toBeLessThan(machine.store.history.length);
-  expect(capacity.limitExceededBy(put("new"))).toBeNull();
+  expect(capacity.limitThatCommandWouldExceed(put("new"))).toBeNull();
   while (machine.store.memoryBytes < 1_000_000) void apply(put(`k${count++}`));
-  expect([put("new"), put("k0")].map((command) => capacity.limitExceededBy(command))).toEqual([
+  expect([put("new"), put("k0")].map((command) => capacity.limitThatCommandWouldExceed(command))).toEqual([
     "memory",
     null,
   ]);
@@ -102,8 +108,8 @@ test("D1: before the index is full the history must shrink; then only new keys a
   const operation = { kind: "delete", range: { start: "", end: null }, wantsFormer: false } as const;
   void apply({ kind: "operation", operation, ...IDS });
   void apply({ kind: "compact", revision: machine.revision, ...IDS });
-  while (machine.store.reclaimer.reclaimStep(false) !== null);
-  expect(capacity.limitExceededBy(put("new"))).toBeNull();
+  while (machine.store.spaceReclaimer.reclaimStep(false) !== null);
+  expect(capacity.limitThatCommandWouldExceed(put("new"))).toBeNull();
 });
 
 test.each([
@@ -121,7 +127,11 @@ test.each([
     setTimer: (delayMs, action) => ((timer = { atMs: nowMs + delayMs, action }), { cancel: () => {} }),
     defer: () => {},
   };
-  const node = { status: () => ({ role: "leader" }), execute: apply, observe: () => {} } as unknown as Node;
+  const node = {
+    status: () => ({ role: "leader" }),
+    execute: apply,
+    addObserver: () => {},
+  } as unknown as Node;
   compactor.start(node, clock);
   const lengths: number[] = [];
   while (nowMs < 3 * kept * 1000) {
@@ -139,5 +149,5 @@ test("deleting one key does not open an index that is far beyond its limit to ne
   for (let count = 0; machine.store.memoryBytes < 1_100_000; count++) void apply(put(`k${count}`));
   const operation = { kind: "delete", range: { start: "k0", end: "k1" }, wantsFormer: false } as const;
   void apply({ kind: "operation", operation, ...IDS });
-  expect(capacity.limitExceededBy(put("new"))).toBe("memory");
+  expect(capacity.limitThatCommandWouldExceed(put("new"))).toBe("memory");
 });

@@ -18,7 +18,11 @@ function turnsOf(
   role = "leader",
 ): () => void {
   const observers: NodeObserver[] = [];
-  const node = { status: () => ({ role }), execute, observe: (each: NodeObserver) => observers.push(each) };
+  const node = {
+    status: () => ({ role }),
+    execute,
+    addObserver: (each: NodeObserver) => observers.push(each),
+  };
   compactorOf(machine, history).start(node as unknown as Node, {} as Clock);
   return () => observers[0]?.afterTurn?.();
 }

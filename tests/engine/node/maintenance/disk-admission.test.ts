@@ -1,6 +1,6 @@
 /** I8: what a leader accepts when disks are short of room. Server 0 leads at first. */
 import { expect, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 import { longTest } from "../../../long-test.ts";
@@ -11,7 +11,7 @@ const COMPACT: Command = { kind: "compact", revision: 1, request: null, routed: 
 
 async function setRoom(cluster: NodeCluster, ...rooms: readonly number[]): Promise<void> {
   for (const [id, availableBytes] of [...rooms.entries()].toReversed()) {
-    const diskSpace = defined(cluster.storage(id).diskSpace, "the server runs");
+    const diskSpace = requireDefined(cluster.storage(id).diskSpace, "the server runs");
     Object.assign(diskSpace, { availableBytes, isNearlyFull: availableBytes === 0 });
     await cluster.clock.advance(200);
   }
@@ -85,7 +85,7 @@ test("I8: when updates have used their part, only Kubernetes' compactor writes, 
   const cluster = await ledByServer0(1);
   await outcomeOf(cluster, 0, put("k", "v"));
   await setRoom(cluster, 0);
-  defined(cluster.storage(0).diskSpace, "the server runs").smallWriteBudgetBytes = 0;
+  requireDefined(cluster.storage(0).diskSpace, "the server runs").bytesLeftForSmallWrites = 0;
   const write = (key: string): Promise<string> => outcomeOf(cluster, 0, put(key, "1"));
   expect(await write("k")).toBe("diskFull");
   expect([await write("compact_rev_key"), await write("compact_rev_key")]).toEqual(["done", "diskFull"]);

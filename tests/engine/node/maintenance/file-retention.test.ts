@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { ArchiveProgress } from "../../../../src/engine/node/feed/archive-progress.ts";
 import type { NodeContext } from "../../../../src/engine/node/node-parts.ts";
@@ -15,7 +15,7 @@ import { FakeContext } from "../fake-context.ts";
 class Holding extends FakeContext {
   readonly fs = new MemoryDisk().mount();
   readonly snapshots = { entries: 1000, bytes: 1000 };
-  readonly holds = { budgetBytes: 1e6, keepForCopyToolsMs: 0 };
+  readonly holds = { budgetBytes: 1e6, keepForExternalDirCopyMs: 0 };
   readonly raft = {
     leaderId: 1 as number | null,
     matchOrSnapshotIndexes: new Map<number, number>(),
@@ -40,7 +40,7 @@ class Holding extends FakeContext {
     const context = { ...this, storage } as unknown as NodeContext;
     this.retention = new FileRetention(
       context,
-      defined(storage.replacedFiles, "real storage"),
+      requireDefined(storage.replacedFiles, "real storage"),
       this.archives,
     );
   }
@@ -59,7 +59,7 @@ class Holding extends FakeContext {
   }
 
   report(archive: string, neededIndex: number): void {
-    this.archives.recordReport({ agentId: archive, archive, archivedIndex: 0, neededIndex });
+    this.archives.tryRecordAgentReport({ agentId: archive, archive, archivedIndex: 0, neededIndex });
   }
 
   async logFilesAfter(seconds: number): Promise<number> {
@@ -125,7 +125,7 @@ test("a member without a leader keeps what it has", async () => {
 
 test("P20, G5: a file stays until a copy can have read it, space is short, or the member stops", async () => {
   const holding = await Holding.create();
-  holding.holds.keepForCopyToolsMs = 10_000;
+  holding.holds.keepForExternalDirCopyMs = 10_000;
   await holding.checkpoint();
   expect([await holding.logFilesAfter(9), await holding.logFilesAfter(3)]).toEqual([1, 0]);
   await holding.checkpoint();
@@ -147,7 +147,7 @@ test.each([
   await holding.checkpoint();
   const cause = Object.assign(new Error(code), { code });
   void holding.diskSpace.waitToRetryWrite(new RaftKvError("diskFull", code, { cause }));
-  holding.retention.sweepIfDiskFull();
+  holding.retention.deleteHeldFilesIfDiskFull();
   await holding.pass(0);
   expect(await holding.logFilesAfter(0)).toBe(count);
 });
@@ -165,7 +165,7 @@ test.each([
     await holding.checkpoint();
     await holding.restart();
     const path = `${FILES.directory}/${segmentFileName(1, "values")}`;
-    const bytes = defined(await holding.fs.readFile(path), "the file");
+    const bytes = requireDefined(await holding.fs.readFile(path), "the file");
     if (isDamaged) await holding.fs.writeFile(path, bytes.with(9, 0));
     expect(await holding.logFilesAfter(10)).toBe(count);
     expect([holding.member.storage.hasDamagedValues, holding.failures]).toEqual([isDamaged, []]);

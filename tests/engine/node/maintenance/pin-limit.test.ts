@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import { RetryWindow } from "../../../../src/engine/kv/retries/retry-window.ts";
 import { Pins } from "../../../../src/engine/kv/store/pins.ts";
 import { SlowReaderEvictor } from "../../../../src/engine/node/maintenance/pin-limit.ts";
-import { ClientPin } from "../../../../src/engine/watch/client-pin.ts";
+import { ExpiringRevisionPin } from "../../../../src/engine/watch/client-pin.ts";
 import { put, putMany } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
 import { tidy } from "../../kv/stores.ts";
@@ -13,13 +13,13 @@ import { FakeContext } from "../fake-context.ts";
 class Pinned extends FakeContext {
   readonly history = { revisions: Infinity, bytes: Infinity, usedShare: 0 };
   readonly limit = new SlowReaderEvictor(this.context);
-  readonly pins: readonly ClientPin[];
+  readonly pins: readonly ExpiringRevisionPin[];
 
   constructor() {
     super();
-    const first = new ClientPin(this.machine, null, 1);
+    const first = new ExpiringRevisionPin(this.machine, null, 1);
     this.write(10);
-    this.pins = [first, new ClientPin(this.machine, null, this.machine.revision)];
+    this.pins = [first, new ExpiringRevisionPin(this.machine, null, this.machine.revision)];
   }
 
   get held(): boolean[] {
@@ -42,7 +42,7 @@ class Pinned extends FakeContext {
 
   turn(): void {
     tidy(this.machine.store);
-    this.limit.evictIfNearLimit();
+    this.limit.evictReadersIfNearSpaceLimit();
   }
 }
 

@@ -37,7 +37,7 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
     return [reserve.size / MIB, diskSpace.availableBytes / MIB];
   };
   const drawing = retryingFileSystem(fs, async (error) => {
-    if (!(await reserve.releaseSpace(error))) throw error;
+    if (!(await reserve.tryFreeSpaceAfterError(error))) throw error;
   });
 
   expect(await stateAt(16 * MIB)).toEqual([3, 12]);
@@ -61,9 +61,9 @@ test("I8: between measurements, segments that grow take space, but those that sh
   await node.pass(0);
   const measuredBytes = node.diskSpace.availableBytes;
   segmentBytes = 1000;
-  keeper.deductWrittenBytes();
+  keeper.deductWritesFromAvailableSpace();
   expect(node.diskSpace.availableBytes).toBe(measuredBytes);
   segmentBytes = 3000;
-  keeper.deductWrittenBytes();
+  keeper.deductWritesFromAvailableSpace();
   expect(node.diskSpace.availableBytes).toBeLessThan(measuredBytes);
 });

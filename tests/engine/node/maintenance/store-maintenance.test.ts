@@ -7,7 +7,7 @@ import { FakeContext } from "../fake-context.ts";
 
 test("values are written again after a pause if the disk was full", async () => {
   const node = new FakeContext();
-  const spill = spyOn(node.storage, "spill").mockImplementationOnce(() =>
+  const spill = spyOn(node.storage, "writeBufferedSegmentData").mockImplementationOnce(() =>
     Promise.reject(new RaftKvError("diskFull", "full")),
   );
   const upkeep = new StoreMaintenance(node.context);
@@ -23,8 +23,10 @@ test("values are written again after a pause if the disk was full", async () => 
 test("P5, G13: values are written during a write-back, whose failure stops the node", async () => {
   const node = new FakeContext();
   const fsync = Promise.withResolvers<void>();
-  const writeBack = spyOn(node.storage, "writeBack").mockResolvedValueOnce().mockReturnValue(fsync.promise);
-  const spill = spyOn(node.storage, "spill");
+  const writeBack = spyOn(node.storage, "flushDirtySegmentPages")
+    .mockResolvedValueOnce()
+    .mockReturnValue(fsync.promise);
+  const spill = spyOn(node.storage, "writeBufferedSegmentData");
   const upkeep = new StoreMaintenance(node.context);
   for (let chunks = 0; chunks < 4; chunks++) {
     node.machine.store.segments.recordWriteFailure();
@@ -45,7 +47,7 @@ test.each([
   const node = new FakeContext();
   const { machine } = node;
   const written = Promise.withResolvers<void>();
-  spyOn(node.storage, "spill").mockReturnValueOnce(written.promise);
+  spyOn(node.storage, "writeBufferedSegmentData").mockReturnValueOnce(written.promise);
   const upkeep = new StoreMaintenance(node.context);
   const keys = Array.from({ length: 12 }, (_key, n) => `k${n}`);
   applyAll(

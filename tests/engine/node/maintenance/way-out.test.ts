@@ -1,7 +1,7 @@
 /** I8: a member with its real storage fills the simulator's disk, in virtual time. Nobody frees space for it. */
 import { expect } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
@@ -39,7 +39,7 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
       maxBatchEntries: 100,
       maxBatchBytes: MIB,
       maxInflight: 4,
-      maxCommittedPerBatch: 100,
+      maxEntriesPerApplyBatch: 100,
       randomInt: (min) => min,
     },
     tickMs: 50,
@@ -48,7 +48,7 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
     history: { revisions: Infinity, bytes: Infinity },
     corruptCheckMs: 0,
     clock,
-    transport: { openIdleConnection: () => () => {}, setPeers() {}, send() {}, close() {} },
+    transport: { connectToDetectPeerExit: () => () => {}, setPeers() {}, send() {}, close() {} },
     diskSpace,
     reserve,
     machine,
@@ -68,7 +68,10 @@ async function start(disk: MemoryDisk, clock: VirtualClock, failures: unknown[])
 async function newDisk(): Promise<MemoryDisk> {
   const disk = new MemoryDisk();
   const identity = { clusterId: crypto.randomUUID(), serverId: 0, members: initialConfiguration([0]) };
-  await createServerStorage(disk.mount(), "state", { ...identity, firstVersion: MAX_SUPPORTED_VERSION });
+  await createServerStorage(disk.mount(), "state", {
+    ...identity,
+    firstVersion: MAX_SUPPORTED_CLUSTER_VERSION,
+  });
   disk.capacityBytes = 24 * MIB;
   return disk;
 }

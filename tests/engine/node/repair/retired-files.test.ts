@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { RetiredFilesError } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { EarlierIncarnationError } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { ledByServer0 } from "../node-cluster.ts";
 
 test("P18: files of an earlier incarnation do not help a member to a majority", async () => {
@@ -12,7 +12,7 @@ test("P18: files of an earlier incarnation do not help a member to a majority", 
   cluster.heal();
   cluster.isolate(0);
   await cluster.until(() => cluster.failures.length > 0);
-  expect(cluster.failures).toEqual([expect.any(RetiredFilesError)]);
+  expect(cluster.failures).toEqual([expect.any(EarlierIncarnationError)]);
   expect([1, 2].map((id) => cluster.node(id).currentTerm)).toEqual([currentTerm, currentTerm]);
 });
 

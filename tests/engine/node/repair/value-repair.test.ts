@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { DamagedValue, UnreadableValueError } from "../../../../src/engine/kv/damaged-values.ts";
+import { DamagedValueError, ValueReadIoError } from "../../../../src/engine/kv/damaged-values.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, NodeCluster, put } from "../node-cluster.ts";
@@ -24,11 +24,11 @@ function damage(cluster: NodeCluster, id: number, isHit: (value: string) => bool
   }
 }
 
-function read(cluster: NodeCluster, id: number, key: string): string | DamagedValue | undefined {
+function read(cluster: NodeCluster, id: number, key: string): string | DamagedValueError | undefined {
   try {
     return cluster.node(id).get(key);
   } catch (error) {
-    if (error instanceof DamagedValue) return error;
+    if (error instanceof DamagedValueError) return error;
     throw error;
   }
 }
@@ -43,7 +43,7 @@ const commandOf = (operation: PutOperation | TxnOperation): Command => ({
 function putIf(key: string, relation: "equal" | "greater", operand: string): Command {
   return commandOf({
     kind: "transaction",
-    compare: [{ range: singleKey(key), field: "value", relation, operand }],
+    compare: [{ range: singleKeyRange(key), field: "value", relation, operand }],
     success: [{ kind: "put", key: "done", value: operand, lease: NO_LEASE, wantsFormer: false }],
     failure: [],
   });
@@ -63,7 +63,7 @@ test("G6: the values of an unreadable segment are fetched in batches, while anot
   const requests = cluster.record("fetchValues");
   cluster.isolate(2);
   damage(cluster, 1, () => true);
-  expect(read(cluster, 1, "k7")).toBeInstanceOf(DamagedValue);
+  expect(read(cluster, 1, "k7")).toBeInstanceOf(DamagedValueError);
   await cluster.until(() => cluster.count("repaired", 1) === 1);
   expect(cluster.events.find(({ event }) => event.kind === "repaired")?.event).toMatchObject({ count: 500 });
   expect([read(cluster, 1, "k7"), read(cluster, 1, "k499")]).toEqual([valueOf("k7"), valueOf("k499")]);
@@ -78,7 +78,7 @@ test("G6: two members wait in an entry for the only copy, whose member is down a
   for (const id of [0, 1]) damage(cluster, id, isK1);
   void cluster.node(0).execute(putIf("k1", "greater", "k"));
   await cluster.until(() => cluster.count("valueMissing") === 2);
-  expect(read(cluster, 0, "k1")).toMatchObject({ copySearchState: "overdue" });
+  expect(read(cluster, 0, "k1")).toMatchObject({ intactCopySearchState: "overdue" });
   expect(read(cluster, 0, "done")).toBeUndefined();
   cluster.heal();
   await cluster.until(() => [0, 1, 2].every((id) => read(cluster, id, "done") === "k"));
@@ -88,7 +88,7 @@ test("G6: two members wait in an entry for the only copy, whose member is down a
 test("G6: bytes with another checksum are no copy", async () => {
   const cluster = await filled(1, 3);
   damage(cluster, 0, isK1);
-  const damaged = read(cluster, 0, "k1") as DamagedValue;
+  const damaged = read(cluster, 0, "k1") as DamagedValueError;
   cluster.machines.get(0)?.store.segments.repairValue(damaged, Buffer.from(valueOf("k2")));
   expect(read(cluster, 0, "k1")).toBe(damaged);
 });
@@ -115,7 +115,7 @@ test.each([1, 3])(
     expect(read(cluster, 0, "done")).toBe(valueOf("k1"));
     await execute(commandOf({ kind: "put", key: "k1", value: null, lease: NO_LEASE, wantsFormer: true }));
     await cluster.clock.advance(500);
-    expect((read(cluster, 0, "k1") as DamagedValue).clientMessage).toMatch(
+    expect((read(cluster, 0, "k1") as DamagedValueError).clientMessage).toMatch(
       /key "k1" .* no member has a copy/,
     );
     expect(read(cluster, 0, "k2")).toBe(valueOf("k2"));
@@ -158,15 +158,17 @@ test.each([1, 3])(
     for (const { values } of cluster.machines.get(0)?.store.segments.all() ?? []) {
       const readInto = values.readInto.bind(values);
       values.readInto = (...args) => {
-        if (isFailing) throw new UnreadableValueError("EIO");
+        if (isFailing) throw new ValueReadIoError("EIO");
         readInto(...args);
       };
     }
     const ids = [...cluster.nodes.keys()];
     for (const id of ids.slice(1)) damage(cluster, id, isK1);
-    const found = ids.map((id) => read(cluster, id, "k1") as DamagedValue);
-    await cluster.until(() => found.every(({ hasCopySearchFailed }) => hasCopySearchFailed));
-    expect(found.map(({ copySearchState }) => copySearchState)).toEqual(ids.map(() => "unreadable"));
+    const found = ids.map((id) => read(cluster, id, "k1") as DamagedValueError);
+    await cluster.until(() => found.every(({ hasIntactCopySearchFailed }) => hasIntactCopySearchFailed));
+    expect(found.map(({ intactCopySearchState }) => intactCopySearchState)).toEqual(
+      ids.map(() => "unreadable"),
+    );
     isFailing = false;
     await cluster.until(() => ids.every((id) => read(cluster, id, "k1") === valueOf("k1")));
     expect(cluster.failures).toEqual([]);
@@ -189,7 +191,7 @@ test("G6: a backup right after a repair does not get the checkpoint that names t
   (cluster.storages.get(leader) ?? expect.unreachable()).hasDamagedValues = true;
   const checkpoints = cluster.count("snapshotTaken", leader);
   damage(cluster, leader, isK1);
-  expect(read(cluster, leader, "k1")).toBeInstanceOf(DamagedValue);
+  expect(read(cluster, leader, "k1")).toBeInstanceOf(DamagedValueError);
   const intactCheckpoint = await takeSnapshot();
   expect(cluster.count("repaired", leader)).toBe(1);
   expect(intactCheckpoint).not.toBe(damagedCheckpoint);

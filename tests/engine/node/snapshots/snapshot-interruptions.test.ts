@@ -1,6 +1,6 @@
 /** Transfers of snapshots from server 0 to server 2 that meet other events. */
 import { expect, spyOn, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { SnapshotChunk } from "../../../../src/engine/node/peer-message.ts";
 import { appendEntries } from "../../raft/raft-values.ts";
@@ -13,7 +13,7 @@ async function beforeTransfer(): Promise<{ cluster: NodeCluster; whole: Snapshot
   await cluster.loseContact(2);
   await fill(cluster, 0, 20);
   await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
-  const { info, bytes } = defined(cluster.storage(0).snapshot, "the leader has a snapshot");
+  const { info, bytes } = requireDefined(cluster.storage(0).snapshot, "the leader has a snapshot");
   return { cluster, whole: { kind: "snapshotChunk", term: 1, leaderId: 0, info, offset: 0, data: bytes } };
 }
 
@@ -80,7 +80,7 @@ test("S4: a follower stops writing its own snapshot when it installs the leader'
 test("a leader that stops waits until the snapshot that it sends is closed", async () => {
   const { cluster } = await beforeTransfer();
   const store = cluster.storage(0);
-  const source = defined(await store.openSnapshot(), "the leader has a snapshot");
+  const source = requireDefined(await store.openSnapshot(), "the leader has a snapshot");
   const close = () => new Promise<void>((done) => cluster.clock.setTimer(1000, () => done(source.close())));
   store.openSnapshot = async () => ({ ...source, close });
   cluster.heal();

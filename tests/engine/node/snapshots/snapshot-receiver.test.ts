@@ -104,11 +104,11 @@ test("S4: the state of a snapshot can be taken once, and only while the core dec
   const { position } = chunk(2, 9).info;
   const follower = new Follower();
   await follower.receive(chunk(2, 9));
-  expect(() => follower.receiver.takeInstalledState(position)).toThrow("was not given");
+  expect(() => follower.receiver.takeReceivedState(position)).toThrow("was not given");
   follower.coreReply = new Promise(() => {});
   await follower.receive(chunk(2, 9));
-  expect(follower.receiver.takeInstalledState(position).appliedIndex).toBe(9);
-  expect(() => follower.receiver.takeInstalledState(position)).toThrow("was not given");
+  expect(follower.receiver.takeReceivedState(position).appliedIndex).toBe(9);
+  expect(() => follower.receiver.takeReceivedState(position)).toThrow("was not given");
   await follower.receiver.stop();
   expect(follower.storage.received).not.toBeNull();
 });

@@ -19,7 +19,7 @@ class Server extends FakeContext {
   /** The last discarded entry of each compaction. */
   readonly discarded: number[] = [];
   readonly raft = {
-    minFollowerMatchIndex: Infinity,
+    minReachableMatchIndex: Infinity,
     status: () => this.status,
     configurationAt: () => MEMBERS,
     termAt: () => 1,
@@ -71,11 +71,11 @@ test.each([
   ["half of `bytes` allows", 50, Infinity, 95],
   ["a follower has them", 0, 92, 92],
   ["`bytes` allows for a follower that is far behind", 0, 1, 90],
-])("S2: entries are discarded as far as %s", async (_, keepEntries, minFollowerMatchIndex, through) => {
+])("S2: entries are discarded as far as %s", async (_, keepEntries, minReachableMatchIndex, through) => {
   const server = new Server();
   Object.assign(server.snapshots, { keepEntries, bytes: 320 });
-  server.raft.minFollowerMatchIndex = minFollowerMatchIndex;
-  server.storage.firstIndexWithinBytes = (index, maxBytes) => index + 1 - maxBytes / 32;
+  server.raft.minReachableMatchIndex = minReachableMatchIndex;
+  server.storage.oldestIndexWithinBytesOf = (index, maxBytes) => index + 1 - maxBytes / 32;
   await server.turn(100);
   expect([server.discarded, server.wakes]).toEqual([[through], 1]);
 });
@@ -93,11 +93,11 @@ test.each([
   ["stays during many writes", 2_000_000, 200, Infinity, []],
   ["stays while a follower needs it", 2_000_000, 0, 3, []],
   ["stays if it is small itself", 1_000_000, 0, Infinity, []],
-])("G5: the log of a small store %s", async (_, logBytes, entries, minFollowerMatchIndex, discarded) => {
+])("G5: the log of a small store %s", async (_, logBytes, entries, minReachableMatchIndex, discarded) => {
   const server = new Server();
   Object.assign(server.snapshots, { entries: Infinity, bytes: Infinity, keepEntries: 4096 });
   server.storage.logBytes = logBytes;
-  server.raft.minFollowerMatchIndex = minFollowerMatchIndex;
+  server.raft.minReachableMatchIndex = minReachableMatchIndex;
   applyAll(server.machine, [RAISE]);
   expect(await server.turn(6, 1000)).toBe(0);
   for (let second = 1; second <= 5; second++) await server.turn(entries, 1000);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import type { SnapshotOptions } from "../../../../src/engine/node/node-parts.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { fill, NodeCluster, put } from "../node-cluster.ts";
@@ -276,7 +276,7 @@ test("while segments are collected, a checkpoint is taken once a second", async 
   const cluster = new NodeCluster(1);
   cluster.versions.set(0, 2);
   cluster.killAndStart(0);
-  const machine = defined(cluster.machines.get(0), "it runs");
+  const machine = requireDefined(cluster.machines.get(0), "it runs");
   await cluster.until(() => machine.clusterInfo.version === 2);
   Object.defineProperty(machine.store.segments, "garbageCollectedBytes", {
     get: () => cluster.clock.nowMs(),

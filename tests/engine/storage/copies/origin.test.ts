@@ -3,7 +3,7 @@ import { tmpdir } from "node:os";
 import { $ } from "bun";
 import { expect } from "bun:test";
 import {
-  findCandidateInCopy,
+  findRecoverableFileSetInCopy,
   detectCopiedFiles,
 } from "../../../../src/engine/storage/copies/copied-files.ts";
 import { provenanceOf } from "../../../../src/engine/storage/copies/origin.ts";
@@ -38,7 +38,7 @@ async function after(script: string, isStopped: boolean = false) {
     await run(`cp -a data/server_1/synced-end backup/server_1/; ${script}`);
     await (await takeLock(fs, files, 1)).release();
     const copy = await detectCopiedFiles(fs, files);
-    const assembly = copy && (await findCandidateInCopy(fs, files, copy));
+    const assembly = copy && (await findRecoverableFileSetInCopy(fs, files, copy));
     const withoutOrigin = provenanceOf(fs, files.directory, undefined).kind;
     return { kind: copy?.kind ?? "original", last: assembly?.lastPosition.index ?? null, withoutOrigin };
   } finally {

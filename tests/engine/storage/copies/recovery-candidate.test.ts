@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import {
-  adoptCandidate,
-  findCandidateInCopy,
+  adoptFileSet,
+  findRecoverableFileSetInCopy,
   detectCopiedFiles,
 } from "../../../../src/engine/storage/copies/copied-files.ts";
-import { recoveryCandidates } from "../../../../src/engine/storage/copies/recovery-candidate.ts";
+import { recoverableFileSets } from "../../../../src/engine/storage/copies/recovery-candidate.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { EndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { forceNewClusterOnDisk } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
@@ -48,8 +48,8 @@ function inNewPlace(fs: FileSystem): FileSystem {
 /** Resolves to false if the copy is damaged. */
 async function adopt(fs: FileSystem): Promise<boolean> {
   const copy = await detectCopiedFiles(inNewPlace(fs), FILES);
-  const assembly = copy && (await findCandidateInCopy(fs, FILES, copy));
-  if (assembly !== null) await adoptCandidate(fs, FILES, assembly, term(1));
+  const assembly = copy && (await findRecoverableFileSetInCopy(fs, FILES, copy));
+  if (assembly !== null) await adoptFileSet(fs, FILES, assembly, term(1));
   return assembly !== null;
 }
 
@@ -69,7 +69,7 @@ longTest("P20: a crash at any step leaves a copy that starts with its entries", 
 
 test("P20: a copy with a gap in its log is damaged", async () => {
   const fs = (await copiedDisk()).mount();
-  const names = defined(await fs.listDirectory(FILES.directory), "the directory exists");
+  const names = requireDefined(await fs.listDirectory(FILES.directory), "the directory exists");
   await fs.removeFile(`${FILES.directory}/${names.filter(isLogFile)[1]}`);
   expect(await adopt(fs)).toBe(false);
 });
@@ -78,9 +78,9 @@ test("P20, B5: a cluster can be forced from a copy, but not from an original wit
   const fs = (await copiedDisk()).mount();
   const force = () =>
     forceNewClusterOnDisk(fs, STATE_DIR, 1, {
-      clusterId: "b",
+      newClusterId: "b",
       revisionBump: 0,
-      checkBeforeRewrite: async () => {},
+      checkBeforeChangingFiles: async () => {},
     });
   await expect(force()).rejects.toMatchObject({ code: "corruption" });
   inNewPlace(fs);
@@ -92,7 +92,10 @@ test("P20: a chown does not make a copy of a member that has lost its state file
   const fs = (await copiedDisk()).mount();
   await (await EndMark.open(fs, FILES.directory, IDENTITY.clusterId, { index: 20, term: 1 })).close();
   const stampOf = fs.metadataOf.bind(fs);
-  fs.metadataOf = (path) => ({ ...defined(stampOf(path), "the file exists"), statusChangedAtMs: 12_345 });
+  fs.metadataOf = (path) => ({
+    ...requireDefined(stampOf(path), "the file exists"),
+    statusChangedAtMs: 12_345,
+  });
   expect(await detectCopiedFiles(fs, FILES)).toMatchObject({ kind: "touched" });
   await fs.removeFile(FILES.stateFile);
   expect(await detectCopiedFiles(fs, FILES)).toBeNull();
@@ -100,9 +103,9 @@ test("P20: a chown does not make a copy of a member that has lost its state file
 
 function forceCopy(fs: FileSystem, clusterId: string): Promise<unknown> {
   return forceNewClusterOnDisk(inNewPlace(fs), STATE_DIR, 1, {
-    clusterId,
+    newClusterId: clusterId,
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
 }
 
@@ -130,7 +133,7 @@ test("P20: a directory that has lost its whole log does not pass for an empty me
   await storage.persist(group(term(1), append(...puts(1, 3, 1))));
   await storage.close();
   const state = decodeStateFile(FILES.stateFile, await read(fs, FILES.stateFile));
-  const candidates = () => Array.fromAsync(recoveryCandidates(fs, FILES.directory, state));
+  const candidates = () => Array.fromAsync(recoverableFileSets(fs, FILES.directory, state));
   expect(await candidates()).toMatchObject([{ lastPosition: { index: 3 } }]);
   for (const name of state.log) await fs.removeFile(`${FILES.directory}/${name}`);
   expect(await candidates()).toEqual([]);

@@ -1,12 +1,12 @@
 import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
+import { MemoryDisk, type FileFaultChooser } from "../../../../src/sim/world/memory-file-system.ts";
 import { makeDirectoryDurably, replaceFile } from "../../../../src/engine/storage/fs/durable-files.ts";
 
 const PATH = "/state.json";
 
 /** The power fails at this operation. */
-function failAt(name: "syncDirectory" | "syncFile"): FaultPlan {
+function failAt(name: "syncDirectory" | "syncFile"): FileFaultChooser {
   return (operation) => (operation.name === name ? { kind: "refuse", message: "EIO: no power" } : null);
 }
 

@@ -20,13 +20,13 @@ onBothFileSystems((fresh) => {
   test("a directory keeps its identity when it is renamed, and a new one in its place has another", async () => {
     const { fs, directory } = await fresh();
     const [path, moved] = [`${directory}/a`, `${directory}/b`];
-    expect(fs.identityOf(path)).toBeNull();
+    expect(fs.uniqueFileIdOf(path)).toBeNull();
     await fs.makeDirectory(path);
-    const identity = fs.identityOf(path);
+    const identity = fs.uniqueFileIdOf(path);
     await fs.rename(path, moved);
     await fs.makeDirectory(path);
-    expect(fs.identityOf(moved)).toBe(identity);
-    expect(fs.identityOf(path)).not.toBe(identity);
+    expect(fs.uniqueFileIdOf(moved)).toBe(identity);
+    expect(fs.uniqueFileIdOf(path)).not.toBe(identity);
   });
 
   test("overwriting replaces the first bytes of a file, and extends a shorter one", async () => {

@@ -73,7 +73,7 @@ test.each([1, 2, 3, 4, 5, 6])(
 test("a log file that has exactly its size is full", async () => {
   const size =
     encodeLogFileHeader(IDENTITY, 1, 0).length +
-    encodeLogRecord({ entry: noop(1, 1), wasWrittenAfterSync: true }).length;
+    encodeLogRecord({ entry: noop(1, 1), wereEarlierRecordsSynced: true }).length;
   const { saved } = await logOf([noop(1, 1), noop(2, 1)], size);
   expect(saved.at(-1)).toEqual([1, 2].map(logFileName));
 });

@@ -2,13 +2,13 @@ import { expect, test, spyOn } from "bun:test";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { EndMark, readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { END_MARK_FILE } from "../../../../src/engine/storage/server-files.ts";
-import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
+import { MemoryDisk, type FileFaultChooser } from "../../../../src/sim/world/memory-file-system.ts";
 import { watchOpenFiles } from "../sample-member.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 
 const at = (index: number) => ({ index, term: 2 });
 
-async function markAtFive(plan?: FaultPlan) {
+async function markAtFive(plan?: FileFaultChooser) {
   const disk = new MemoryDisk();
   const fs = disk.mount(plan);
   const open = watchOpenFiles(fs);
@@ -29,13 +29,13 @@ test("P17: a mark is exact after a kill or a stop, and only a lower bound after 
   const { fs, mark, afterKill, afterPowerCut } = await markAtFive();
   mark.advance(at(7));
   expect([await afterKill(), await afterPowerCut()]).toEqual([
-    { ...at(7), coversAllAcks: true },
-    { ...at(5), coversAllAcks: false },
+    { ...at(7), coversAllAckedEntries: true },
+    { ...at(5), coversAllAckedEntries: false },
   ]);
   await mark.recordCleanStop();
-  expect(await afterPowerCut()).toEqual({ ...at(7), coversAllAcks: true });
+  expect(await afterPowerCut()).toEqual({ ...at(7), coversAllAckedEntries: true });
   await EndMark.open(fs, "d", "c", at(7));
-  expect(await afterPowerCut()).toEqual({ ...at(7), coversAllAcks: false });
+  expect(await afterPowerCut()).toEqual({ ...at(7), coversAllAckedEntries: false });
   expect(await readEndMark(fs, "d", "another cluster")).toBeNull();
 });
 
@@ -66,7 +66,7 @@ test("P17: a damaged or deleted mark is written again, and no file stays open", 
   expect(await afterKill()).toMatchObject(at(5));
   await fs.removeFile(`d/${END_MARK_FILE}`);
   await Promise.all([mark.sync(), mark.close()]);
-  expect([await afterKill(), open]).toEqual([{ ...at(5), coversAllAcks: true }, []]);
+  expect([await afterKill(), open]).toEqual([{ ...at(5), coversAllAckedEntries: true }, []]);
 });
 
 test.each(["overwrite", "sync"] as const)(

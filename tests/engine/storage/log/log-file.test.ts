@@ -15,7 +15,7 @@ const garbage = (bytes: number) => Buffer.alloc(bytes, 1);
 const nuls = (bytes: number) => Buffer.alloc(bytes);
 const end = Buffer.of(RECORD_TERMINATOR);
 const record = (followsSync: boolean) =>
-  encodeLogRecord({ entry: noop(2, 1), wasWrittenAfterSync: followsSync });
+  encodeLogRecord({ entry: noop(2, 1), wereEarlierRecordsSynced: followsSync });
 
 test.each([
   ["NULs up to the end of the sector", [nuls(REST_OF_SECTOR), end, record(false)]],

@@ -31,7 +31,10 @@ async function paddingOf(fs: FileSystem, path = FIRST): Promise<number> {
 test("small appends leave padding, which the next process overwrites without calling it a repair", async () => {
   const fs = await killedServer(GROUPS);
   expect(await paddingOf(fs)).toBeGreaterThan(0);
-  expect(await readServer(fs, "raft_state")).toMatchObject({ log: { entries: ENTRIES }, repairMessages: [] });
+  expect(await readServer(fs, "raft_state")).toMatchObject({
+    log: { entries: ENTRIES },
+    descriptionsOfRepairs: [],
+  });
   const { storage } = await openServerStorage(fs, "raft_state", IDENTITY.serverId);
   const more = puts(101, 2, 1, 20);
   await storage.persist(group(null, append(...more)));

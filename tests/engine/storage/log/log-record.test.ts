@@ -17,7 +17,7 @@ function entryOf(command: Uint8Array): Entry {
 }
 
 function encode(entry: Entry, followsSync = false): Buffer {
-  return encodeLogRecord({ entry, wasWrittenAfterSync: followsSync });
+  return encodeLogRecord({ entry, wereEarlierRecordsSynced: followsSync });
 }
 
 /** Checks that END and NUL are where they belong, and returns the decoded record. */
@@ -42,7 +42,7 @@ test("every kind of entry is decoded as it was encoded", () => {
   ]);
   for (const entry of [noop(1, 1), put(2 ** 40, 1, "k", "v"), batch, configuration(4, 2, SPREAD)]) {
     for (const followsSync of [false, true]) {
-      expect(decode(encode(entry, followsSync))).toEqual({ entry, wasWrittenAfterSync: followsSync });
+      expect(decode(encode(entry, followsSync))).toEqual({ entry, wereEarlierRecordsSynced: followsSync });
     }
   }
 });
@@ -53,12 +53,12 @@ test("I1: every command is decoded as it was encoded", () => {
   fc.assert(
     fc.property(value, (bytes) => {
       const entry = entryOf(Buffer.from([0x12, bytes.length, ...bytes]));
-      expect(decode(encode(entry))).toEqual({ entry, wasWrittenAfterSync: false });
+      expect(decode(encode(entry))).toEqual({ entry, wereEarlierRecordsSynced: false });
     }),
   );
   for (let byte = 0; byte < 256; byte++) {
     const entry = entryOf(Buffer.from([0x12, 3, byte, byte, byte]));
-    expect(decode(encode(entry))).toEqual({ entry, wasWrittenAfterSync: false });
+    expect(decode(encode(entry))).toEqual({ entry, wereEarlierRecordsSynced: false });
   }
 });
 
@@ -108,7 +108,7 @@ test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
 test("records stay intact while their buffer grows, and a large buffer is not kept", () => {
   const records = new LogRecordEncoder();
   const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(900_000, "v")));
-  for (const entry of entries) records.add({ entry, wasWrittenAfterSync: false });
+  for (const entry of entries) records.add({ entry, wereEarlierRecordsSynced: false });
   expect(records.bytes.equals(Buffer.concat(entries.map((entry) => encode(entry))))).toBe(true);
   records.clear();
   expect([records.size, records.bytes.buffer.byteLength]).toEqual([0, 16 * 1024]);

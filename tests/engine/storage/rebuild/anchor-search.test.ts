@@ -4,7 +4,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { RECORD_HEADER_BYTES, writeRecordHeader } from "../../../../src/engine/kv/store/value-segment.ts";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { setAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
-import { SpareCopyFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
+import { IntactValueFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
 import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { flip } from "../recovery/damaged-server.ts";
@@ -39,7 +39,7 @@ async function setAsideSegment(values: readonly string[], keys: Uint8Array | nul
   await fs.writeFile(`${FILES.directory}/${names[0]}`, Buffer.from(values.join("")));
   if (keys !== null) await fs.writeFile(`${FILES.directory}/${names[1]}`, keys);
   await setAside(fs, FILES, names);
-  const spares = new SpareCopyFinder(fs, FILES, false);
+  const spares = new IntactValueFinder(fs, FILES, false);
   const disk = { readBytes: 0, lowestOffset: Infinity, failsForKeys: false };
   const openRead = fs.openRead.bind(fs);
   fs.openRead = async (path) => {

@@ -9,7 +9,7 @@ import {
   markDamaged,
 } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { countRebuilds, saveDamagedCopy } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
-import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { localFileChunkReader } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { END_MARK_FILE, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
@@ -53,7 +53,7 @@ import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts"
 import { longTest } from "../../../long-test.ts";
 
 async function rebuild(fs: FileSystem, ...others: readonly FileSystem[]): Promise<boolean> {
-  const sources = others.map((other) => localSource(other, FILES));
+  const sources = others.map((other) => localFileChunkReader(other, FILES));
   return rebuildFiles(fs, FILES, await readRecoverableState(fs, FILES, 1), sources);
 }
 
@@ -131,7 +131,7 @@ test("two members with different damaged entries rebuild each other, and not fro
 /** Puts entries that the log no longer has in place of a record, as a misdirected write does. */
 const misdirect = (record: number, stray: readonly Entry[]) => (bytes: Buffer) => {
   const records = new LogRecordEncoder();
-  for (const entry of stray) records.add({ entry, wasWrittenAfterSync: true });
+  for (const entry of stray) records.add({ entry, wereEarlierRecordsSynced: true });
   const start = recordStart(bytes, record);
   return Buffer.concat([
     bytes.subarray(0, start),
@@ -355,7 +355,7 @@ test("of a log that changes between two reads, only the common part is used", as
   ] as const) {
     const fs = await serverWith(LAST, garble(2));
     const versions = [await server(), await serverWith(LAST, garble(changed))].map((each) =>
-      localSource(each, FILES),
+      localFileChunkReader(each, FILES),
     );
     let reads = 0;
     const source = async (name: string, offset: number) =>

@@ -12,7 +12,7 @@ import {
 import {
   countRebuilds,
   saveDamagedCopy,
-  saveDamagedCopyUnsynced,
+  copyDamagedFileWithoutSync,
 } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { hasIntactEnd, readFragment } from "../../../../src/engine/storage/rebuild/log-fragment.ts";
 import {
@@ -27,7 +27,7 @@ import {
 import {
   decodeStateFile,
   encodeStateFile,
-  type ServerState,
+  type StateFileContent,
 } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -57,7 +57,7 @@ import {
 import { FILES } from "../sample-member.ts";
 
 /** Resolves to the server with another state file, and without the copy that would give that away. */
-async function withState(change: Partial<ServerState>): Promise<FileSystem> {
+async function withState(change: Partial<StateFileContent>): Promise<FileSystem> {
   const fs = await serverWith(STATE, (bytes) =>
     encodeStateFile({ ...decodeStateFile(STATE, bytes), ...change }),
   );
@@ -74,7 +74,7 @@ async function membersIn(fs: FileSystem) {
   return (await readRecoverableState(fs, FILES, 1)).configuration;
 }
 
-test.each<[string, Partial<ServerState>, boolean]>([
+test.each<[string, Partial<StateFileContent>, boolean]>([
   ["nothing changed", {}, true],
   ["a term before that of the log", { hardState: term(1) }, false],
   ["a log that has gone on in its term", { log: [1, 5].map(logFileName) }, false],
@@ -92,7 +92,7 @@ test("P10: the files of another member or cluster are refused, except a log from
     "belongs to server 1, not to server 2",
   );
   const identity = { ...IDENTITY, clusterId: "next", formerClusters: [IDENTITY.clusterId] };
-  const readWith = async (change: Partial<ServerState>) =>
+  const readWith = async (change: Partial<StateFileContent>) =>
     readRecoverableState(await withState({ identity, ...change }), FILES, 1);
   await expect(readWith({ log: [] })).rejects.toThrow("belongs to another cluster than next");
   await expect(readWith({ snapshot: null })).rejects.toThrow(FIRST);
@@ -182,7 +182,10 @@ test.each([
     const recoverable = await readRecoverableState(await server(), FILES, 1);
     Object.assign(recoverable.logFragments.at(-1) ?? {}, { hasDamagedEnd });
     expect(
-      lastIndexBeforeDamage({ ...recoverable, syncedLogEnd: { index, term: 2, coversAllAcks: isExact } }),
+      lastIndexBeforeDamage({
+        ...recoverable,
+        syncedLogEnd: { index, term: 2, coversAllAckedEntries: isExact },
+      }),
     ).toBe(end);
   },
 );
@@ -257,7 +260,7 @@ test("the mark of damage is removed, and only the copies of rebuilds are counted
   await markDamaged(fs, FILES);
   await unmarkDamaged(fs, FILES);
   expect(isMarkedDamaged(fs, FILES)).toBe(false);
-  await saveDamagedCopyUnsynced(fs, DIRECTORY, STATE);
+  await copyDamagedFileWithoutSync(fs, DIRECTORY, STATE);
   expect(await read(fs, `${DIRECTORY}/damaged-running-1-server_1.json`)).toEqual(await read(fs, STATE));
   await saveDamagedCopy(fs, FILES, { name: "x", bytes: Buffer.of(1) });
   expect(await countRebuilds(disk.copyDurableState().mount(), FILES)).toBe(1);

@@ -7,10 +7,17 @@ import {
   ReplacedDirectoryError,
 } from "../../../../src/engine/storage/fs/pinned-file-system.ts";
 import { findDamagedValues } from "../../../../src/engine/storage/rebuild/checkpoint-verification.ts";
-import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine/storage/rebuild/damage.ts";
-import { localSource, readAvailableBytes } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import {
+  findDamage,
+  isMarkedAsEarlierIncarnation,
+  markAsEarlierIncarnation,
+} from "../../../../src/engine/storage/rebuild/damage.ts";
+import {
+  localFileChunkReader,
+  readFileAsFarAsPossible,
+} from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { resetFilesForRejoin } from "../../../../src/engine/storage/rebuild/rebuild.ts";
-import { SpareCopyFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
+import { IntactValueFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
 import {
   logFileName,
   segmentFileName,
@@ -28,10 +35,10 @@ import { decodeKeyRecords } from "../../../../src/engine/storage/rebuild/key-rec
 import {
   beginSetAside,
   deleteSetAsideDirectory,
-  hasOnlyGarbageFiles,
+  hasOnlyGarbageCollectedFiles,
   hasUnfinishedSetAside,
   listSetAsideDirectories,
-  setAsideGarbageFiles,
+  setAsideGarbageCollectedFiles,
 } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { longTest } from "../../../long-test.ts";
@@ -62,7 +69,7 @@ const rejoin = (fs: FileSystem) =>
   );
 
 /** A search in memory ends before the next turn of the event loop. */
-async function copiesIn(spares: SpareCopyFinder, keys = KEYS) {
+async function copiesIn(spares: IntactValueFinder, keys = KEYS) {
   const lookUp = () =>
     keys.map((key) =>
       spares.getCachedOrStartSearch({
@@ -84,9 +91,9 @@ test.each([
     "a forced start",
     (fs: FileSystem) =>
       forceNewClusterOnDisk(fs, STATE_DIR, 1, {
-        clusterId: "b",
+        newClusterId: "b",
         revisionBump: 0,
-        checkBeforeRewrite: async () => {},
+        checkBeforeChangingFiles: async () => {},
       }),
   ],
 ])("P15: %s keeps a replaced log file while a segment is damaged", async (_, start) => {
@@ -102,16 +109,19 @@ test.each([
   await fs.writeFile(path, replaced);
   await fs.writeFile(FIRST_VALUES, new Uint8Array());
   await start(fs);
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false))).toEqual(VALUES);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, false))).toEqual(VALUES);
 });
 
 test("P15, G12: a member without a state file supplies all its values, before and after it rejoins", async () => {
   const fs = (await filledDisk()).mount();
   await fs.writeFile(STATE, Buffer.alloc(500));
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, true))).toEqual(VALUES);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, true))).toEqual(VALUES);
   await rejoin(fs);
   expect((await readServer(fs, STATE_DIR)).log.entries).toEqual([]);
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), [...KEYS, "z"])).toEqual([...VALUES, "none"]);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, false), [...KEYS, "z"])).toEqual([
+    ...VALUES,
+    "none",
+  ]);
   await eraseServer(fs, STATE_DIR, 1);
   expect(await fs.listDirectory(STATE_DIR)).toEqual([]);
 });
@@ -137,7 +147,10 @@ longTest.each([true, false])(
       );
       disk.crash(() => keeps);
       await readServer(disk.mount(), STATE_DIR);
-      expect([step, await copiesIn(new SpareCopyFinder(disk.mount(), FILES, true))]).toEqual([step, VALUES]);
+      expect([step, await copiesIn(new IntactValueFinder(disk.mount(), FILES, true))]).toEqual([
+        step,
+        VALUES,
+      ]);
     }
   },
 );
@@ -151,7 +164,7 @@ test("P4, G12: an unreadable file is neither damaged nor without a copy", async 
   const before = await contents(disk.mount(), STATE_DIR);
   expect((await refusal(readServer(fs, STATE_DIR))).message).toBe(`${FIRST_VALUES}: EACCES`);
   expect([await findDamage(fs, FILES, 1), await contents(disk.mount(), STATE_DIR)]).toEqual([null, before]);
-  const spares = new SpareCopyFinder(fs, FILES, true);
+  const spares = new IntactValueFinder(fs, FILES, true);
   expect(await copiesIn(spares, ["a"])).toEqual(["unknown"]);
   isDenied = false;
   expect(await copiesIn(spares)).toEqual(VALUES);
@@ -159,7 +172,7 @@ test("P4, G12: an unreadable file is neither damaged nor without a copy", async 
 
 test("P15: the proof of a checkpoint names damaged values, and fails for a damaged keys file", async () => {
   const fs = (await filledDisk()).mount();
-  const prove = () => findDamagedValues(localSource(fs, FILES));
+  const prove = () => findDamagedValues(localFileChunkReader(fs, FILES));
   expect(await prove()).toEqual([]);
   await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
   expect(await prove()).toMatchObject([{ key: "b" }]);
@@ -175,8 +188,10 @@ test("P15: older files that are copied over a directory do not cost its later ch
   await member.checkpoint();
   await member.storage.close();
   for (const [path, text] of Object.entries(older)) await fs.writeFile(path, Buffer.from(text, "latin1"));
-  expect((await readServer(fs, STATE_DIR)).repairMessages).toEqual([expect.stringContaining("set aside")]);
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), ["z"])).toEqual(["z".repeat(60)]);
+  expect((await readServer(fs, STATE_DIR)).descriptionsOfRepairs).toEqual([
+    expect.stringContaining("set aside"),
+  ]);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, false), ["z"])).toEqual(["z".repeat(60)]);
 });
 
 test("P10: a snapshot of another cluster is no left-over file", async () => {
@@ -203,7 +218,7 @@ test("P15: a start keeps a segment from before the checkpoint, which may have va
   const fs = (await filledDisk()).mount();
   const returned = segmentFileName(0, "values");
   await fs.writeFile(`${FILES.directory}/${returned}`, Buffer.from("last copy"));
-  expect((await readServer(fs, STATE_DIR)).repairMessages).toEqual([
+  expect((await readServer(fs, STATE_DIR)).descriptionsOfRepairs).toEqual([
     expect.stringContaining(`${returned}: set aside`),
   ]);
   expect(String(await read(fs, `${FILES.directory}/set-aside-1/server_1/${returned}`))).toBe("last copy");
@@ -213,18 +228,18 @@ test("P15, B5: a damaged value does not stop a forced start, which keeps the log
   const fs = (await filledDisk()).mount();
   await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
   const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
-    clusterId: "b",
+    newClusterId: "b",
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
   expect(forced.keyCount).toBe(KEYS.length);
-  expect(await findDamagedValues(localSource(fs, FILES))).toMatchObject([{ key: "b" }]);
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
+  expect(await findDamagedValues(localFileChunkReader(fs, FILES))).toMatchObject([{ key: "b" }]);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
 });
 
 test("P18: a rejoin durably moves the files, and removes the mark of retired ones and the copy of their state", async () => {
   const disk = await filledDisk();
-  await markRetired(disk.mount(), FILES);
+  await markAsEarlierIncarnation(disk.mount(), FILES);
   await rejoin(disk.mount());
   const fs = disk.copyDurableState().mount();
   const left = [
@@ -232,7 +247,10 @@ test("P18: a rejoin durably moves the files, and removes the mark of retired one
     `${FILES.directory}/${STATE_COPY_FILE}`,
     `${FILES.directory}/set-aside-1/next-state`,
   ];
-  expect([isMarkedRetired(fs, FILES), left.filter((path) => fs.exists(path))]).toEqual([false, []]);
+  expect([isMarkedAsEarlierIncarnation(fs, FILES), left.filter((path) => fs.exists(path))]).toEqual([
+    false,
+    [],
+  ]);
   expect(fs.exists(`${FILES.directory}/set-aside-1/server_1/${STATE_COPY_FILE}`)).toBe(true);
   const { machine } = await Member.start(fs, undefined, `${FILES.directory}/set-aside-1`);
   expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
@@ -253,19 +271,19 @@ test("P15: a start finishes setting files aside only for the state that was anno
 test("P15: each occasion gets a directory of its own, and a discarded one is gone", async () => {
   const fs = (await filledDisk()).mount();
   for (let count = 0; count < 9; count++) await rejoin(fs);
-  await setAsideGarbageFiles(fs, FILES, []);
+  await setAsideGarbageCollectedFiles(fs, FILES, []);
   const all = await listSetAsideDirectories(fs, FILES);
-  expect([all.length, all.findIndex((each) => hasOnlyGarbageFiles(fs, each))]).toEqual([10, 9]);
+  expect([all.length, all.findIndex((each) => hasOnlyGarbageCollectedFiles(fs, each))]).toEqual([10, 9]);
   expect(all[9]?.stateDir).toEndWith("set-aside-10");
   for (const aside of all) await deleteSetAsideDirectory(fs, aside, "verifiedCopy");
   expect(await listSetAsideDirectories(fs, FILES)).toEqual([]);
 });
 
 test("a source gives only the files of a member, and a read ends where the source fails", async () => {
-  const source = localSource((await filledDisk()).mount(), FILES);
+  const source = localFileChunkReader((await filledDisk()).mount(), FILES);
   await expect(source("../secret", 0)).rejects.toThrow("is no file of a member");
-  expect(await readAvailableBytes(source, "../secret")).toBeEmpty();
-  expect(await readAvailableBytes(source, STATE_COPY_FILE)).not.toBeEmpty();
+  expect(await readFileAsFarAsPossible(source, "../secret")).toBeEmpty();
+  expect(await readFileAsFarAsPossible(source, STATE_COPY_FILE)).not.toBeEmpty();
 });
 
 test("records of keys may be cut anywhere between chunks", async () => {
@@ -275,8 +293,8 @@ test("records of keys may be cut anywhere between chunks", async () => {
   }
   const recordsIn = async (size: number) => (await Array.fromAsync(decodeKeyRecords(chunks(size)))).flat();
   expect((await recordsIn(1)).slice(0, 2)).toMatchObject([
-    { key: "a", offset: 0 },
-    { key: "b", offset: 60 },
+    { key: "a", offsetInValuesFile: 0 },
+    { key: "b", offsetInValuesFile: 60 },
   ]);
   expect(await recordsIn(1)).toEqual(await recordsIn(bytes.length));
 });
@@ -287,12 +305,12 @@ test("G12: a value that is larger than a chunk is found in the log, proven and r
     chunkBytes: 1e5,
     stepKeys: 3,
   });
-  const source = localSource(member.fs, FILES);
+  const source = localFileChunkReader(member.fs, FILES);
   const value = "x\n".repeat(150_000);
   await member.write(RAISE);
   await member.write(putMany([["k", value]]));
   expect(await findDamagedValues(source)).toEqual([]);
-  const spares = new SpareCopyFinder(member.fs, FILES, false);
+  const spares = new IntactValueFinder(member.fs, FILES, false);
   const name = { key: "k", modRevision: 2, valueLength: value.length, valueChecksum: crc32(value) };
   spares.getCachedOrStartSearch(name);
   await new Promise(setImmediate);
@@ -300,7 +318,7 @@ test("G12: a value that is larger than a chunk is found in the log, proven and r
   await member.checkpoint();
   const proven = new Set<string>();
   expect(await findDamagedValues(source, proven)).toEqual([]);
-  expect((await readAvailableBytes(source, segmentFileName(1, "values"))).length).toBe(value.length);
+  expect((await readFileAsFarAsPossible(source, segmentFileName(1, "values"))).length).toBe(value.length);
   await member.fs.writeFile(FIRST_VALUES, Buffer.from("cut"));
   expect([await findDamagedValues(source, proven), await findDamagedValues(source)]).toMatchObject([
     [],
@@ -312,9 +330,9 @@ test("G12: values that are asked for together take one search, and a damaged one
   const fs = (await filledDisk()).mount();
   await fs.writeFile(FIRST_VALUES, flip(1)(await read(fs, FIRST_VALUES)));
   const list = spyOn(fs, "listDirectory");
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, true))).toEqual(["none", ...VALUES.slice(1)]);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, true))).toEqual(["none", ...VALUES.slice(1)]);
   expect(list).toHaveBeenCalledTimes(2);
-  expect(await copiesIn(new SpareCopyFinder(fs, FILES, false), ["b"])).toEqual(["none"]);
+  expect(await copiesIn(new IntactValueFinder(fs, FILES, false), ["b"])).toEqual(["none"]);
 });
 
 test("P15: the proof of a checkpoint ignores damage to a compacted value", async () => {
@@ -322,9 +340,9 @@ test("P15: the proof of a checkpoint ignores damage to a compacted value", async
   const { fs, machine } = member;
   await member.write(putMany([["b", "new"]]));
   await member.write({ kind: "compact", revision: machine.revision, ...NO_IDS });
-  while (machine.store.reclaimer.reclaimStep(false) !== null);
+  while (machine.store.spaceReclaimer.reclaimStep(false) !== null);
   await member.checkpoint();
   const [inB, inC] = [70, 130];
   for (const at of [inB, inC]) await fs.writeFile(FIRST_VALUES, flip(at)(await read(fs, FIRST_VALUES)));
-  expect(await findDamagedValues(localSource(fs, FILES))).toMatchObject([{ key: "c" }]);
+  expect(await findDamagedValues(localFileChunkReader(fs, FILES))).toMatchObject([{ key: "c" }]);
 });

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { LogRecordEncoder } from "../../../../src/engine/storage/log/log-record.ts";
-import { SpareCopyFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
+import { IntactValueFinder } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { put } from "../sample-log.ts";
@@ -18,7 +18,7 @@ test.each([
   await makeDirectoryDurably(fs, FILES.directory);
   for (const index of [1, 2, 3]) {
     const records = new LogRecordEncoder();
-    records.add({ entry: put(index, 1, "k", `v${index}`), wasWrittenAfterSync: true });
+    records.add({ entry: put(index, 1, "k", `v${index}`), wereEarlierRecordsSynced: true });
     await fs.writeFile(pathOf(index), Buffer.concat([Buffer.from("header\n"), records.bytes]));
   }
   const opened: string[] = [];
@@ -28,6 +28,6 @@ test.each([
     return openRead(path);
   };
   const name = { key: "k", modRevision: 2, valueLength: value.length, valueChecksum: crc32(value) };
-  expect(await new SpareCopyFinder(fs, FILES, false).find(name)).toEqual(Buffer.from(value));
+  expect(await new IntactValueFinder(fs, FILES, false).find(name)).toEqual(Buffer.from(value));
   expect(opened).toEqual(expected.map(pathOf));
 });

@@ -1,6 +1,6 @@
 /** What stays behind when an operation on the files of a server ends or fails. */
 import { expect, test } from "bun:test";
-import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
+import { MemoryDisk, type FileFaultChooser } from "../../../../src/sim/world/memory-file-system.ts";
 import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { DraftFile } from "../../../../src/engine/storage/fs/draft-file.ts";
 import {
@@ -34,7 +34,7 @@ async function diskWithServer(): Promise<MemoryDisk> {
   return disk;
 }
 
-function failing(operation: string, message = "EIO"): FaultPlan {
+function failing(operation: string, message = "EIO"): FileFaultChooser {
   return ({ name }) => (name === operation ? { kind: "refuse", message } : null);
 }
 
@@ -138,7 +138,7 @@ test("P1, P3: what a start has found and repaired survives a power loss", async 
   const log = await fs.openAppend(FIRST);
   await log.append("torn");
   await log.sync();
-  expect((await readServer(fs, "raft_state")).repairMessages).toHaveLength(2);
+  expect((await readServer(fs, "raft_state")).descriptionsOfRepairs).toHaveLength(2);
   const repaired = await contents(fs, "raft_state");
   disk.crash();
   // The copy of the state file is never synced.
@@ -171,6 +171,6 @@ test("P1: a truncated segment that a crash has left is deleted by the next start
   disk.crash();
   expect(await readServer(disk.mount(), "raft_state")).toMatchObject({
     log: { entries: [] },
-    repairMessages: [expect.stringContaining(FIRST)],
+    descriptionsOfRepairs: [expect.stringContaining(FIRST)],
   });
 });

@@ -7,7 +7,7 @@ import { beforeAll, describe, expect, test } from "bun:test";
 import type { SurvivesCrash } from "../../../../src/sim/world/memory-disk.ts";
 import {
   MemoryDisk,
-  type FaultPlan,
+  type FileFaultChooser,
   type MemoryFileSystem,
 } from "../../../../src/sim/world/memory-file-system.ts";
 import {
@@ -42,7 +42,7 @@ const LIVES: readonly (readonly [name: string, life: Life])[] = [
 const STEP = process.env["SOAK"] === undefined ? 23 : 1;
 
 /** Returns a plan in which the process dies before or after the operation with this number. */
-function dieAt(number: number, when: "before" | "after"): FaultPlan {
+function dieAt(number: number, when: "before" | "after"): FileFaultChooser {
   return (operation) => (operation.sequenceNumber === number ? { kind: "die", when } : null);
 }
 
@@ -79,7 +79,7 @@ async function check(disk: MemoryDisk, progress: Progress, crashAgain = true): P
     disk.crash();
     const first = recovered;
     ({ storage, recovered } = await openServerStorage(disk.mount(), STATE_DIR, 1, OPTIONS));
-    expect(recovered).toEqual({ ...first, repairMessages: expectLeftOvers(recovered) });
+    expect(recovered).toEqual({ ...first, descriptionsOfRepairs: expectLeftOvers(recovered) });
   }
   const more = puts(log.base.index + log.entries.length + 1, 4, 9, 300);
   await storage.persist(group(term(9), append(...more)));
@@ -92,9 +92,9 @@ async function check(disk: MemoryDisk, progress: Progress, crashAgain = true): P
 }
 
 /** Expects no repairs but deletions: a power loss can undo them, so that the next start repeats them. */
-function expectLeftOvers({ repairMessages }: RecoveredStorage): readonly string[] {
-  for (const repair of repairMessages) expect(repair).toContain("left over");
-  return repairMessages;
+function expectLeftOvers({ descriptionsOfRepairs }: RecoveredStorage): readonly string[] {
+  for (const repair of descriptionsOfRepairs) expect(repair).toContain("left over");
+  return descriptionsOfRepairs;
 }
 
 /** Returns a seeded random generator (mulberry32). */

@@ -162,7 +162,7 @@ test("P10: a file of another server, cluster or format is refused", async () => 
 
 /** Returns the server with one more entry at the end of its log. */
 function serverPlus(index: number, entryTerm: number) {
-  const record = encodeLogRecord({ entry: noop(index, entryTerm), wasWrittenAfterSync: false });
+  const record = encodeLogRecord({ entry: noop(index, entryTerm), wereEarlierRecordsSynced: false });
   return serverWith(LAST, (bytes) => Buffer.concat([bytes, record]));
 }
 
@@ -202,8 +202,8 @@ test("P3: a last write with sectors that were never written is cut off, with eve
     const found = await readServer(fs, "raft_state");
     const kept = bytes.subarray(0, from).filter((byte) => byte === RECORD_TERMINATOR).length;
     expect(found.log.entries).toEqual([...puts(1, 3, 1), ...last].slice(0, kept));
-    expect(found.repairMessages[0]).toContain("torn write");
-    expect((await readServer(fs, "raft_state")).repairMessages).toEqual([]);
+    expect(found.descriptionsOfRepairs[0]).toContain("torn write");
+    expect((await readServer(fs, "raft_state")).descriptionsOfRepairs).toEqual([]);
   }
 });
 
@@ -251,7 +251,7 @@ test("P7: files of this server that the state file does not name are deleted, wh
     }
     // A running member keeps a replaced checkpoint for a while, so deleting one is no repair.
     const replaced = await serverWith(`${DIRECTORY}/snapshot-2.jsonl`, () => content);
-    expect((await readServer(replaced, "raft_state")).repairMessages).toEqual([]);
+    expect((await readServer(replaced, "raft_state")).descriptionsOfRepairs).toEqual([]);
     expect(replaced.exists(`${DIRECTORY}/snapshot-2.jsonl`)).toBeFalse();
     const fs = await serverWith(`${STATE}.tmp`, () => content);
     expect((await readServer(fs, "raft_state")).log.entries).toEqual(ENTRIES);
@@ -277,7 +277,7 @@ test("files that no server has created are left alone", async () => {
   const names = ["log-1.bin", "log-0000000000000001.bin.bak", "notes.txt"];
   for (const name of names) await fs.writeFile(`${DIRECTORY}/${name}`, Buffer.from("foreign"));
   const found = await readServer(fs, "raft_state", OPTIONS);
-  expect([found.log.entries, found.repairMessages]).toEqual([ENTRIES, []]);
+  expect([found.log.entries, found.descriptionsOfRepairs]).toEqual([ENTRIES, []]);
   for (const name of names) expect((await read(fs, `${DIRECTORY}/${name}`)).toString()).toBe("foreign");
 });
 
@@ -310,7 +310,7 @@ test("S2: a leftover segment that ends with the last entry of the snapshot is re
   await storage.persist(group(null, compact(10, 2)));
   await storage.close();
   await fs.writeFile(FIRST, segment);
-  expect((await readServer(fs, "raft_state", OPTIONS)).repairMessages).toEqual([]);
+  expect((await readServer(fs, "raft_state", OPTIONS)).descriptionsOfRepairs).toEqual([]);
   expect(fs.exists(FIRST)).toBe(false);
 });
 

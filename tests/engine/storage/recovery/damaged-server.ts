@@ -108,8 +108,8 @@ export async function expectRepaired(
 ): Promise<void> {
   const found = await readServer(fs, "raft_state", OPTIONS);
   expect(found.log.entries).toEqual(ENTRIES.slice(0, kept));
-  expect(found.repairMessages).toHaveLength(1);
-  for (const word of words) expect(found.repairMessages[0]).toContain(word);
+  expect(found.descriptionsOfRepairs).toHaveLength(1);
+  for (const word of words) expect(found.descriptionsOfRepairs[0]).toContain(word);
   const again = await readServer(fs, "raft_state", OPTIONS);
-  expect(again).toEqual({ ...found, repairMessages: [] });
+  expect(again).toEqual({ ...found, descriptionsOfRepairs: [] });
 }

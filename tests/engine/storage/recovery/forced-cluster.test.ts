@@ -2,14 +2,14 @@
 import { describe, expect, test } from "bun:test";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../../src/base/random.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import { encodeVersionItem } from "../../../../src/engine/kv/standby/items.ts";
+import { encodeCopiedKeyVersion } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STANDBY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
-import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
+import { openStoppedServerForBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
   forceNewClusterOnDisk,
@@ -29,9 +29,9 @@ import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles 
 import { longTest } from "../../../long-test.ts";
 
 const FORCING: ForceNewClusterOptions = {
-  clusterId: "forced",
+  newClusterId: "forced",
   revisionBump: 0,
-  checkBeforeRewrite: async () => {},
+  checkBeforeChangingFiles: async () => {},
 };
 const ALONE = [{ id: 1, address: "", voter: true }];
 
@@ -74,7 +74,7 @@ async function survivor(): Promise<{ readonly disk: MemoryDisk; readonly expecte
 }
 
 async function backupOf(fs: FileSystem, stateDir: string, id: number): Promise<Backup> {
-  await using backup = await openDirectoryBackup(fs, stateDir, id);
+  await using backup = await openStoppedServerForBackup(fs, stateDir, id);
   const elsewhere = new MemoryDisk().mount();
   await elsewhere.writeFile("/backup", Buffer.concat(await Array.fromAsync(backup.chunks())));
   return readBackupFile(elsewhere, "/backup");
@@ -101,7 +101,7 @@ describe("B5: a forced cluster", () => {
     expect(recovered).toMatchObject({
       identity: { clusterId: "forced", members: ALONE, formerClusters: [IDENTITY.clusterId] },
       snapshot: { configuration: ALONE },
-      repairMessages: [],
+      descriptionsOfRepairs: [],
     });
     await storage.close();
     expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
@@ -119,7 +119,7 @@ describe("B5: a forced cluster", () => {
     await member.storage.close();
     await fs.writeFile(FILES.stateFile, Buffer.from("{"));
     await fs.writeFile(path, outdated);
-    const refusing = { ...FORCING, checkBeforeRewrite: () => Promise.reject(new Error("refused")) };
+    const refusing = { ...FORCING, checkBeforeChangingFiles: () => Promise.reject(new Error("refused")) };
     await expect(forceNewClusterOnDisk(fs, STATE_DIR, 1, refusing)).rejects.toThrow("refused");
     expect(await fs.readFile(FILES.stateFile)).toHaveLength(1);
     expect(await forceNewClusterOnDisk(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keyCount: 4 });
@@ -148,7 +148,7 @@ describe("B5: a forced cluster", () => {
           );
           disk.crash(() => share === "full" || random.chance(share));
           expect(readable((await Member.start(disk.copyDurableState().mount())).machine)).toEqual(expected);
-          await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
+          await forceNewClusterOnDisk(disk.mount(), STATE_DIR, 1, { ...FORCING, newClusterId: "again" });
           disk.crash();
           expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
         }
@@ -198,7 +198,7 @@ test("V4: a log that raises the cluster version too far gives neither a backup n
   const member = await Member.create(disk.mount());
   await member.write({
     kind: "clusterInfo",
-    change: { kind: "version", version: MAX_SUPPORTED_VERSION + 1 },
+    change: { kind: "version", version: MAX_SUPPORTED_CLUSTER_VERSION + 1 },
     ...NO_IDS,
   });
   disk.killAllProcesses();
@@ -333,7 +333,7 @@ describe.each([0, 1, 2, 3])(
     /** Its third step replaces the store, with values too large to stay in memory. After the takeover, a client writes. */
     async function killedStandby() {
       const versions = [..."abcdefghij"].map((key, at) =>
-        encodeVersionItem(
+        encodeCopiedKeyVersion(
           encodeMessage([
             [1, key],
             [2, at + 2],
@@ -353,7 +353,7 @@ describe.each([0, 1, 2, 3])(
       const member = await Member.create(disk.mount());
       await member.write({
         kind: "clusterInfo",
-        change: { kind: "version", version: MAX_SUPPORTED_VERSION },
+        change: { kind: "version", version: MAX_SUPPORTED_CLUSTER_VERSION },
         ...NO_IDS,
       });
       for (const [at, fields] of steps.entries()) {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { NO_LINEAGE } from "../../../../src/engine/kv/state/lineage.ts";
-import { mayHaveWritesClusterLacks } from "../../../../src/engine/storage/recovery/former-history.ts";
+import { mayHaveWritesMissingFromCluster } from "../../../../src/engine/storage/recovery/former-history.ts";
 
 const FIRST = { index: 2, checksum: 7 };
 
@@ -13,14 +13,14 @@ test.each([
 ])("P15: old files with 10 entries, if the cluster %s", (_, appliedIndex, waypoints, ofFormer, ofSame) => {
   const state = { appliedIndex, lineage: { ...NO_LINEAGE, samples: waypoints } };
   expect(
-    mayHaveWritesClusterLacks(
-      { requiresLineageMatch: true, compareThroughIndex: 10, lineageSamples: [FIRST] },
+    mayHaveWritesMissingFromCluster(
+      { requiresLineageMatch: true, lastIndexToCompareWithCluster: 10, lineageSamples: [FIRST] },
       state,
     ),
   ).toBe(ofFormer);
   expect(
-    mayHaveWritesClusterLacks(
-      { requiresLineageMatch: false, compareThroughIndex: 10, lineageSamples: [FIRST] },
+    mayHaveWritesMissingFromCluster(
+      { requiresLineageMatch: false, lastIndexToCompareWithCluster: 10, lineageSamples: [FIRST] },
       state,
     ),
   ).toBe(ofSame);

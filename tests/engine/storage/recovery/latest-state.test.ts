@@ -38,9 +38,9 @@ async function latest(fs: FileSystem) {
 
 function force(fs: FileSystem) {
   return forceNewClusterOnDisk(fs, STATE_DIR, 1, {
-    clusterId: "b",
+    newClusterId: "b",
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
 }
 
@@ -49,7 +49,7 @@ test.each([15, 20])("the search ends at an intact newest snapshot, with %d keys"
   const replaced = `${FILES.directory}/snapshot-5.jsonl`;
   await fs.writeFile(replaced, Buffer.from("replaced"));
   using reads = spyOn(fs, "openRead");
-  expect((await latest(fs)).state.snapshot).toBe("snapshot-16.jsonl");
+  expect((await latest(fs)).stateFileContent.snapshot).toBe("snapshot-16.jsonl");
   const paths = reads.mock.calls.map(([path]) => path);
   expect(paths).toContain(`${FILES.directory}/snapshot-16.jsonl`);
   expect(paths).not.toContain(replaced);
@@ -58,7 +58,7 @@ test.each([15, 20])("the search ends at an intact newest snapshot, with %d keys"
 test("the state file serves if the directory cannot be listed", async () => {
   const fs = await stoppedMember();
   spyOn(fs, "listDirectory").mockRejectedValue(new RaftKvError("corruption", "EIO"));
-  expect((await latest(fs)).state.snapshot).toBe("snapshot-16.jsonl");
+  expect((await latest(fs)).stateFileContent.snapshot).toBe("snapshot-16.jsonl");
 });
 
 test.each(["keys", "values"] as const)("a whole log replaces a lost file of %s", async (part) => {

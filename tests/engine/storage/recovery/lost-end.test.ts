@@ -87,7 +87,10 @@ test("P17: a mark that is deleted while the member runs is written again", async
   const { storage } = await openServerStorage(fs, STATE_DIR, 1);
   await fs.removeFile(`${FILES.directory}/${END_MARK_FILE}`);
   await storage.saveCommitIndex(END, false);
-  expect(await readEndMark(fs, FILES.directory, IDENTITY.clusterId)).toEqual({ ...END, coversAllAcks: true });
+  expect(await readEndMark(fs, FILES.directory, IDENTITY.clusterId)).toEqual({
+    ...END,
+    coversAllAckedEntries: true,
+  });
 });
 
 test("P17: garbage after the marked end costs nothing, also at the only voter", async () => {
@@ -122,9 +125,9 @@ test("P17: the only voter changes nothing until the loss is accepted, and then k
   ]).toEqual([false, false, before]);
   await expectRefused(fs, "corruption", "--force-new-cluster");
   const forced = await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
-    clusterId: "b",
+    newClusterId: "b",
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
   expect(forced).toMatchObject({
     keyCount: 6,
@@ -161,9 +164,9 @@ test("P15: accepting a lost end keeps later segments, and the intact log when it
   await loseFrom(7);
   await fs.writeFile(`${FILES.directory}/${segmentFileName(1, "values")}`, Buffer.from("lost values"));
   await forceNewClusterOnDisk(fs, STATE_DIR, 1, {
-    clusterId: "b",
+    newClusterId: "b",
     revisionBump: 0,
-    checkBeforeRewrite: async () => {},
+    checkBeforeChangingFiles: async () => {},
   });
   await fs.writeFile(FIRST, intact);
   await readServer(fs, STATE_DIR);
@@ -220,7 +223,7 @@ test("P17: a last log file that may not be read is no lost end, so forcing does 
       : null,
   );
   await expect(readServer(refusing, STATE_DIR)).rejects.toMatchObject({ code: "io" });
-  const forcing = { clusterId: "forced", revisionBump: 0, checkBeforeRewrite: async () => {} };
+  const forcing = { newClusterId: "forced", revisionBump: 0, checkBeforeChangingFiles: async () => {} };
   await expect(forceNewClusterOnDisk(refusing, STATE_DIR, 1, forcing)).rejects.toMatchObject({ code: "io" });
   expect((await readServer(fs, STATE_DIR)).log.entries).toEqual(puts(1, 10, 2));
 });

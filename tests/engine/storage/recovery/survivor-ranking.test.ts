@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import {
   type SurvivorRankCriteria,
-  isLessComplete,
+  isLogLessUpToDate,
   rankSurvivors,
   rankCriteriaFromStatus,
 } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
@@ -31,9 +31,9 @@ test.each<[string, SurvivorRankCriteria[], number[]]>([
 });
 
 test("lengths decide if either log has no term", () => {
-  expect(isLessComplete(log(undefined, 1).last, log(2, 2).last)).toBe(true);
-  expect(isLessComplete(log(2, 1).last, log(undefined, 2).last)).toBe(true);
-  expect(isLessComplete(log(2, 2).last, log(2, 2).last)).toBe(false);
+  expect(isLogLessUpToDate(log(undefined, 1).last, log(2, 2).last)).toBe(true);
+  expect(isLogLessUpToDate(log(2, 1).last, log(undefined, 2).last)).toBe(true);
+  expect(isLogLessUpToDate(log(2, 2).last, log(2, 2).last)).toBe(false);
 });
 
 test("a status has all that the ranking needs", () => {

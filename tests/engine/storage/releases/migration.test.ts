@@ -194,7 +194,7 @@ test.each([
 test("O2: a retried call whose session has expired has no effect, as in d319305", () => {
   const retries = new Format1DuplicateFilter(1, 1);
   const admit = (routerId: number, routerCall: number, routerRetried: boolean): boolean =>
-    retries.admit({ routerId, routerCall, routerPending: 1, routerRetried }, "");
+    retries.recordUnlessDuplicate({ routerId, routerCall, routerPending: 1, routerRetried }, "");
   expect([admit(7, 1, true), admit(8, 1, false), admit(7, 1, true)]).toEqual([true, true, false]);
   expect([admit(7, 2, false), admit(7, 1, true)]).toEqual([true, false]);
 });
@@ -202,6 +202,6 @@ test("O2: a retried call whose session has expired has no effect, as in d319305"
 test("O2: answered calls make room, so that a late call of another router takes effect, as in d319305", () => {
   const retries = new Format1DuplicateFilter(2);
   const admit = (routerId: number, routerCall: number, routerPending: number): boolean =>
-    retries.admit({ routerId, routerCall, routerPending }, "");
+    retries.recordUnlessDuplicate({ routerId, routerCall, routerPending }, "");
   expect([admit(7, 2, 1), admit(8, 1, 1), admit(8, 2, 2), admit(7, 1, 1)]).toEqual([true, true, true, true]);
 });

@@ -79,7 +79,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
     ];
     // From format 5 on, each server lays out its segments in its own way.
     const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
-      segments > 0 ? stateDigest(machine) : [...machine.freeze().sections()].join();
+      segments > 0 ? stateDigest(machine) : [...machine.openFrozenView().sections()].join();
 
     test.each([
       ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
@@ -184,7 +184,7 @@ longTest.each([
     const cluster = chooseHistoryToRestore(store.location, await listArchivedHistories(store), null, null);
     expect(await verifyArchivedHistory(reading, cluster)).toMatchObject({
       problems: [],
-      lastHashMatch: { index },
+      lastPositionVerifiedByHash: { index },
     });
     await using state = await openArchivedState(reading, null, { kind: "time", timeMs });
     expect(stateDigest(state.replay.machine)).toBe(stateDigest((await replay(fs, "/snapshots", 1)).machine));
@@ -195,7 +195,8 @@ test("the keys of d319305 have revision 1, which stays readable after writes and
   const { machine } = await replay(DISKS.d319305.copyDurableState().mount(), "/snapshots", 0);
   put(machine, "counter", "13", 9);
   const loader = new KvStateLoader(machine.appliedIndex);
-  for (const section of machine.freeze().sections()) expect(loader.add(section)).toBeNull();
+  for (const section of machine.openFrozenView().sections())
+    expect(loader.loadSectionOrReturnError(section)).toBeNull();
   const store = loader.finish()?.store;
   expect(store?.getAtRevision("counter", 1)).toMatchObject({ value: "12", modRevision: 1, version: 1 });
   expect(store?.get("counter")).toMatchObject({ value: "13", createRevision: 1, modRevision: 2, version: 2 });

@@ -10,6 +10,9 @@ test("a growing segment is read back only as far as each checkpoint covers it", 
   const verifier = new ReadBackVerifier(fs, () => false);
   for (const size of [5, 12]) {
     const files = [{ path: "/values", sizeAndChecksum: { size, checksum: crc32(bytes.subarray(0, size)) } }];
-    expect([await verifier.verifyStep(files), await verifier.verifyStep(files)]).toEqual([false, true]);
+    expect([await verifier.continueVerifying(files), await verifier.continueVerifying(files)]).toEqual([
+      false,
+      true,
+    ]);
   }
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { termsOf } from "../../../../src/engine/raft/persistent-state.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { isLogFile, logFileName } from "../../../../src/engine/storage/server-files.ts";
@@ -16,7 +16,7 @@ const flipped = (bytes: Uint8Array) => bytes.with(bytes.length - 3, (bytes.at(-3
 
 async function open(fs: FileSystem, windowBytes = Infinity) {
   const opened = await openServerStorage(fs, "raft_state", 1, { maxLogFileBytes: 300, windowBytes });
-  defined(opened.storage.replacedFiles, "real storage").policy = {
+  requireDefined(opened.storage.replacedFiles, "real storage").retentionPolicy = {
     nowMs: () => 0,
     selectFilesToDelete: () => [],
   };
@@ -68,7 +68,7 @@ test.each(["held", "named"])(
       null,
     ]) {
       const { fs, storage } = await held(kind === "held" ? 12 : 0);
-      const intact = defined(await fs.readFile(path), "the file");
+      const intact = requireDefined(await fs.readFile(path), "the file");
       await (change === null ? fs.removeFile(path) : fs.writeFile(path, change(intact)));
       expect(await storage.readLog(1, ANY)).toBeNull();
     }
@@ -84,7 +84,7 @@ test("a damaged or unreadable held file does not stop a start, and is reported o
   );
   const restarted = await open(refusing);
   const reported: string[] = [];
-  defined(restarted.storage.replacedFiles, "real storage").onDamage = (path) => reported.push(path);
+  requireDefined(restarted.storage.replacedFiles, "real storage").onDamage = (path) => reported.push(path);
   for (const from of [1, 2]) expect(await restarted.storage.readLog(from, ANY)).toBeNull();
   expect(reported).toEqual([`${DIRECTORY}/${logFileName(1)}`]);
   expect((await restarted.storage.readLog(6, ANY))?.entries[0]).toEqual(ENTRIES[5]);
@@ -93,7 +93,7 @@ test("a damaged or unreadable held file does not stop a start, and is reported o
 test("S7: log files that a leader's snapshot has overruled are not taken for held ones after a crash", async () => {
   const { fs, storage, logFiles } = await held();
   const overruled = `${DIRECTORY}/${(await logFiles()).at(-1)}`;
-  const bytes = defined(await fs.readFile(overruled), "the file");
+  const bytes = requireDefined(await fs.readFile(overruled), "the file");
   const leaders = await leaderSnapshot({ index: 14, term: 3 });
   const incoming = await storage.receiveSnapshot(leaders.info);
   await incoming.append(leaders.bytes);

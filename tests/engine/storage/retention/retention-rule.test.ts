@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import {
-  applyRetentionRule,
+  chooseFilesToDelete,
   totalFileBytes,
   type RetentionRequest,
   type ReplacedFile,
@@ -24,7 +24,7 @@ function hold(
   return {
     consumerName: holder,
     fileKinds: ["log"],
-    neededFiles: { fromIndex },
+    fileSelector: { fromIndex },
     maxBytes,
     keepWhenOverBudget: ifTooLarge,
   };
@@ -38,10 +38,10 @@ test.each([
   ["a hold may keep the newest files", [hold("a", 1, "newest")], "A", ["a"]],
   ["the first hold is served first", [hold("a", 1, "oldest", 32), hold("b", 21)], "CD", ["a", "b"]],
   ["a hold is whole if others keep its files", [hold("a", 21, "none", 16), hold("b", 11)], "A", []],
-  ["a copy needs recent files", [{ ...hold("a", 0), neededFiles: { afterMs: 1 } }], "AB", []],
+  ["a copy needs recent files", [{ ...hold("a", 0), fileSelector: { afterMs: 1 } }], "AB", []],
   ["a hold needs only its kinds", [{ ...hold("a", 1), fileKinds: ["segment"] }], "ABCD", []],
 ] as const)("%s", (_, holds, deleted, holders) => {
-  const { toDelete, unmetRequests } = applyRetentionRule(FILES, holds, 48);
+  const { toDelete, unmetRequests } = chooseFilesToDelete(FILES, holds, 48);
   expect(toDelete.map(({ path }) => path).join("")).toBe(deleted);
   expect(unmetRequests.map(({ consumerName }) => consumerName)).toEqual([...holders]);
 });
@@ -51,7 +51,7 @@ test("what stays fits the budget, and a holder that loses a file is reported", (
   fc.assert(
     fc.property(fc.array(anyHold, { maxLength: 4 }), fc.nat(80), (drawn, budgetBytes) => {
       const holds = drawn.map((fields, at) => hold(`${at}`, ...fields));
-      const { toDelete, unmetRequests } = applyRetentionRule(FILES, holds, budgetBytes);
+      const { toDelete, unmetRequests } = chooseFilesToDelete(FILES, holds, budgetBytes);
       expect(totalFileBytes(FILES) - totalFileBytes(toDelete)).toBeLessThanOrEqual(budgetBytes);
       const losers = drawn.map(([from]) => toDelete.some(({ lastIndex }) => lastIndex >= from));
       expect(holds.map((each) => unmetRequests.includes(each))).toEqual(losers);

@@ -87,10 +87,10 @@ onBothFileSystems((fresh) => {
       "state-copy.json",
       "synced-end",
     ]);
-    const { snapshot, log, repairMessages } = await readServer(fs, directory, SMALL);
+    const { snapshot, log, descriptionsOfRepairs } = await readServer(fs, directory, SMALL);
     expect(snapshot?.info).toEqual(info);
     expect(log).toEqual({ base: info.position, entries: puts(41, 2, 3) });
-    expect(repairMessages).toEqual([]);
+    expect(descriptionsOfRepairs).toEqual([]);
   });
 
   test("S6: an open snapshot can be read to its end after a newer one has replaced it", async () => {

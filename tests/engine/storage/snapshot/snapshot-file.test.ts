@@ -107,7 +107,7 @@ onBothFileSystems((fresh) => {
 
 test("S5: the result does not depend on the size of the chunks", async () => {
   const bytes = await snapshotBytes();
-  const sections = [...sampleMachine().freeze().sections()];
+  const sections = [...sampleMachine().openFrozenView().sections()];
   const expected = [
     { kind: "header", header: HEADER },
     ...sections.map((section) => ({ kind: "section", section })),
@@ -243,7 +243,7 @@ test("S5: a complete state is refused with a wrong section after it, or without 
   const fs = new MemoryDisk().mount();
   const lines = [
     encodeSnapshotHeader(HEADER),
-    ...Array.from(sampleMachine().freeze().sections(), encodeSection),
+    ...Array.from(sampleMachine().openFrozenView().sections(), encodeSection),
   ];
   await fs.writeFile("/snapshot", fileOf(...lines, encodeSection("[]")));
   await expect(readSnapshotFile(fs, "/snapshot")).rejects.toThrow("not a section");

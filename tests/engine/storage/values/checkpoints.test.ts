@@ -9,15 +9,15 @@ import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.t
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import {
-  openFilePart,
+  openFileFromOffset,
   SEGMENT_CHUNK_BYTES,
-  spoolFileOf,
+  backingFileReaderOf,
 } from "../../../../src/engine/storage/values/segment-reading.ts";
 import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { copySegments } from "../../../../src/engine/storage/values/value-files.ts";
 import {
   MemoryDisk,
-  type FaultPlan,
+  type FileFaultChooser,
   type FileOperation,
 } from "../../../../src/sim/world/memory-file-system.ts";
 import { scan } from "../../kv/scan.ts";
@@ -117,7 +117,7 @@ const LIVES: Record<string, (member: Member) => Promise<void>> = {
 };
 
 /** Resolves to a new member whose operations the plan sees, numbered from 0, once it has started. */
-async function planned(disk: MemoryDisk, plan: FaultPlan) {
+async function planned(disk: MemoryDisk, plan: FileFaultChooser) {
   let first = Infinity;
   const fs = disk.mount((operation) =>
     operation.sequenceNumber < first
@@ -353,7 +353,7 @@ test("G5: the segment with the compacted revision is collected, and a restart at
     await member.tidy(steps);
     await member.write(later);
     await member.checkpoint();
-    isDone = member.machine.store.reclaimer.reclaimStep(true) === null;
+    isDone = member.machine.store.spaceReclaimer.reclaimStep(true) === null;
     await member.storage.close();
     const restarted = await Member.start(disk.mount(), tuning);
     await restarted.tidy();
@@ -384,7 +384,7 @@ test("G5: a checkpoint that could not be opened for a transfer does not keep its
 test("G6: a value that is cut short is reported with the place where its file ends", async () => {
   const fs = new MemoryDisk().mount();
   await fs.writeFile("/values", Buffer.alloc(100));
-  const file = spoolFileOf({ ...(await openFilePart(fs, "/values", 0)), start: 20 });
+  const file = backingFileReaderOf({ ...(await openFileFromOffset(fs, "/values", 0)), start: 20 });
   expect(() => file.readInto(Buffer.alloc(50), 0, 50, 70)).toThrow(/byte 100\b.*cut short/);
 });
 

@@ -14,7 +14,7 @@ async function duringWriteBack() {
   spyOn(inner, "sync").mockImplementationOnce(() => fsync.promise);
   const file = new GrowingFile(inner);
   await file.append("first");
-  return { inner, file, fsync, writeBack: file.writeBack() };
+  return { inner, file, fsync, writeBack: file.flushDirtyPages() };
 }
 
 test("P5: a failed write-back fails the sync that waits for it, and all later ones", async () => {
@@ -41,10 +41,10 @@ test("G13: a write-back delays no append, and its file is closed after it", asyn
 test("G13: a deleted segment fails no write-back, but the checkpoint that would name it", async () => {
   const member = await Member.create(new MemoryDisk().mount());
   for (const command of [RAISE, PUTS, PUTS]) await member.write(command);
-  await member.storage.spill(member.machine.store.segments);
+  await member.storage.writeBufferedSegmentData(member.machine.store.segments);
   const [, values] = (await snapshotFiles(member.fs)).found;
   await member.fs.removeFile(`${FILES.directory}/${values}`);
-  await member.storage.writeBack(1);
+  await member.storage.flushDirtySegmentPages(1);
   await expect(member.checkpoint()).rejects.toBeInstanceOf(VanishedFileError);
 });
 
@@ -56,10 +56,10 @@ test("a write-back syncs only files that have grown enough since the last one", 
   });
   const member = await Member.create(fs, { segmentBytes: 10_000, chunkBytes: 100, stepKeys: 100 });
   for (const command of [RAISE, PUTS]) await member.write(command);
-  await member.storage.spill(member.machine.store.segments);
-  await member.storage.writeBack(1000);
+  await member.storage.writeBufferedSegmentData(member.machine.store.segments);
+  await member.storage.flushDirtySegmentPages(1000);
   expect(synced).toEqual([]);
-  await member.storage.writeBack(600);
-  await member.storage.writeBack(600);
+  await member.storage.flushDirtySegmentPages(600);
+  await member.storage.flushDirtySegmentPages(600);
   expect(synced).toEqual([expect.stringMatching(/\.values$/)]);
 });

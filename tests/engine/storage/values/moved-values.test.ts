@@ -3,7 +3,10 @@ import { expect, test } from "bun:test";
 import { AssertionError } from "../../../../src/base/assert.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { openFilePart, spoolFileOf } from "../../../../src/engine/storage/values/segment-reading.ts";
+import {
+  openFileFromOffset,
+  backingFileReaderOf,
+} from "../../../../src/engine/storage/values/segment-reading.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../kv/command-arbitrary.ts";
 import { MEMBERS } from "../sample-log.ts";
@@ -63,20 +66,20 @@ test("G3: a checkpoint that is given up while it waits behind a spill writes no 
   const member = await compactedMember();
   const { machine, storage } = member;
   const writer = await storage.prepareSnapshot({ index: machine.appliedIndex, term: 1 }, MEMBERS);
-  const frozen = machine.freeze();
+  const frozen = machine.openFrozenView();
   const { segments } = machine.store;
-  const waiting = [storage.spill(segments), writer.includeSegments(frozen.segments ?? [])];
+  const waiting = [storage.writeBufferedSegmentData(segments), writer.includeSegments(frozen.segments ?? [])];
   frozen.release();
-  segments.retireAll();
+  segments.markAllForClosing();
   await Promise.all(waiting);
   await writer.abandon();
-  await storage.spill(segments);
-  expect(segments.hasRetiredSegments).toBe(false);
+  await storage.writeBufferedSegmentData(segments);
+  expect(segments.hasSegmentsAwaitingClose).toBe(false);
 });
 
 test("G6: reading a closed file is a bug, not damage", async () => {
-  const part = await openFilePart(new OsFileSystem(), import.meta.path, 0);
-  const file = spoolFileOf(part);
+  const part = await openFileFromOffset(new OsFileSystem(), import.meta.path, 0);
+  const file = backingFileReaderOf(part);
   expect(() => file.readInto(Buffer.alloc(1), 0, 2, 0)).toThrow(RangeError);
   await part.file.close();
   expect(() => file.readInto(Buffer.alloc(1), 0, 1, 0)).toThrow(AssertionError);

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { ValueSegment } from "../../../../src/engine/kv/store/value-segment.ts";
+import { KeyValueSegment } from "../../../../src/engine/kv/store/value-segment.ts";
 import { segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { Scrubber } from "../../../../src/engine/storage/values/scrubber.ts";
-import { openFilePart } from "../../../../src/engine/storage/values/segment-reading.ts";
+import { openFileFromOffset } from "../../../../src/engine/storage/values/segment-reading.ts";
 import { ValueFiles, type OpenSegment } from "../../../../src/engine/storage/values/value-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
@@ -17,12 +17,12 @@ async function segmentsWith(...texts: readonly string[]) {
     await fs.writeFile(path, Buffer.from(text));
     segments.push({
       fileNumber: number,
-      segment: new ValueSegment(false),
-      valuesFile: await openFilePart(fs, path, 0),
+      segment: new KeyValueSegment(false),
+      valuesFile: await openFileFromOffset(fs, path, 0),
     });
   }
   const files = new ValueFiles(fs, "", segments);
-  const scrubber = new Scrubber(fs, (path, error) => files.tryHandleDamage(path, error));
+  const scrubber = new Scrubber(fs, (path, error) => files.markForRepairIfDamaged(path, error));
   const sum = { size: 4, checksum: crc32("good") };
   return {
     fs,

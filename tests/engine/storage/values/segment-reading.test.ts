@@ -13,7 +13,7 @@ function loadedKeys(change: (file: Buffer) => Buffer): unknown[] {
   for (const key of KEYS) store.writer.put(key, "", NO_LEASE);
   store.writer.commit();
   const copy = new RevisionStore();
-  copy.restoreRevisions(store.revision, 0);
+  copy.setRevisionsAfterLoad(store.revision, 0);
   for (const segment of store.segments.all()) {
     const whole = Buffer.alloc(segment.keys.size);
     segment.keys.readInto(whole, 0, whole.length, 0);

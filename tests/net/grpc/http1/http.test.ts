@@ -5,7 +5,7 @@ import { afterEach, expect, test } from "bun:test";
 import type { HttpHandler } from "../../../../src/net/grpc/http1/http1.ts";
 import { createMemorySocketPair } from "../../../../src/net/grpc/memory-socket.ts";
 import { waitFor } from "../../../harness/waiting.ts";
-import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
+import { ERROR_CODE } from "../../../../src/net/grpc/http2/frame.ts";
 import { expectReset, rawClient } from "../raw-peer.ts";
 import { closeAll, onCleanUp, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
@@ -126,7 +126,7 @@ longTest("thousands of requests at once are all answered, and leave nothing held
   socket.on("data", (bytes) => (received += bytes.toString()));
   socket.write(`${`GET /${"a".repeat(100)} HTTP/1.1\r\n\r\n`.repeat(3000)}GET /last HTTP/1.1\r\n\r\n`);
   await waitFor("the last answer", () => received.endsWith("</last >"));
-  expect([received.match(/200 OK/g)?.length, server.heldBytes]).toEqual([3001, 0]);
+  expect([received.match(/200 OK/g)?.length, server.chargedMemoryBytes]).toEqual([3001, 0]);
   await server.close(0);
   await waitFor("the unused connection is closed", () => socket.on("error", () => {}).destroyed);
 });
@@ -276,7 +276,7 @@ test("a body that is shorter than announced resets the stream", async () => {
   peer.headers(1, { ":method": "POST", ":scheme": "http", ":path": "/", "content-length": "5" });
   peer.data(1, Buffer.from("four"), true);
   peer.flush();
-  await expectReset(peer, 1, ERROR.protocol);
+  await expectReset(peer, 1, ERROR_CODE.protocol);
 });
 
 for (const headers of [{}, { "transfer-encoding": "chunked" }]) {
@@ -286,9 +286,9 @@ for (const headers of [{}, { "transfer-encoding": "chunked" }]) {
     const socket = connect({ port, host: "127.0.0.1", allowHalfOpen: true }).pause();
     onCleanUp(() => socket.destroy());
     socket.write("GET / HTTP/1.1\r\n\r\n");
-    await waitFor("the answer is held", () => server.heldBytes > 1_000_000);
+    await waitFor("the answer is held", () => server.chargedMemoryBytes > 1_000_000);
     socket.resume();
-    await waitFor("the answer has left", () => server.heldBytes < 1000);
+    await waitFor("the answer has left", () => server.chargedMemoryBytes < 1000);
   });
 }
 
@@ -299,5 +299,5 @@ test("a body over HTTP/1 in single bytes counts with the memory that they take",
   server.serve(socket);
   socket.emit("data", Buffer.from("POST / HTTP/1.1\r\ncontent-length: 2000\r\n\r\n"));
   for (let n = 0; n < 1000; n += 1) socket.emit("data", Buffer.from("x"));
-  expect(server.heldBytes).toBeGreaterThan(100_000);
+  expect(server.chargedMemoryBytes).toBeGreaterThan(100_000);
 });

@@ -3,15 +3,15 @@ import { Duplex } from "node:stream";
 import { afterEach, expect, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
-import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
+import { ERROR_CODE, FLAG, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { HeaderEncoder } from "../../../../src/net/grpc/http2/hpack/header-encoder.ts";
 import { HeaderField } from "../../../../src/net/grpc/http2/hpack/header-table.ts";
-import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
+import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage, lengthPrefixOf } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
-import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { streamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
@@ -56,10 +56,10 @@ test("requests that are reset at once do not start more handlers than a connecti
     const peer = rawClient(port);
     for (let id = 1; id < 4000; id += 2) {
       peer.call(id, HOLD);
-      peer.out.resetStream(id, ERROR.cancel);
+      peer.out.appendResetStream(id, ERROR_CODE.cancel);
     }
     peer.flush();
-    await waitFor("further calls are refused", () => peer.resetCodeOf(3999) === ERROR.refusedStream);
+    await waitFor("further calls are refused", () => peer.resetCodeOf(3999) === ERROR_CODE.refusedStream);
     expect(calls.length).toBe(256);
     // Handlers that have finished make room again.
     for (const each of calls) each.fail(new GrpcError(STATUS.cancelled, ""));
@@ -67,14 +67,14 @@ test("requests that are reset at once do not start more handlers than a connecti
     peer.flush();
     await waitFor("a later call is served", () => peer.headersOf(4001)["grpc-status"] === "0");
   });
-  await waitFor("nothing is held", () => server.heldBytes === 0);
+  await waitFor("nothing is held", () => server.chargedMemoryBytes === 0);
 });
 
 test("streaming handlers that ignore a reset count against the limit, too", async () => {
   let started = 0;
   const released = Promise.withResolvers<void>();
   const { port } = await startServer({
-    [HOLD]: streaming(() => {
+    [HOLD]: streamingMethod(() => {
       started += 1;
       return released.promise;
     }),
@@ -83,24 +83,25 @@ test("streaming handlers that ignore a reset count against the limit, too", asyn
   for (let id = 1; id < 2000; id += 2) {
     peer.headers(id, { ...requestFields(HOLD), "grpc-timeout": id % 4 === 1 ? "1u" : "1H" });
     // Both make the server reset the stream (CVE-2025-8671).
-    peer.out.windowUpdate(id, 0);
+    peer.out.appendWindowUpdate(id, 0);
   }
   peer.flush();
-  await waitFor("further calls are refused", () => peer.resetCodeOf(1999) === ERROR.refusedStream);
+  await waitFor("further calls are refused", () => peer.resetCodeOf(1999) === ERROR_CODE.refusedStream);
   expect(started).toBeLessThanOrEqual(256);
   released.resolve();
 });
 
 const FLOODS: Readonly<Record<string, (peer: RawPeer, round: number) => void>> = {
-  PING: (peer) => peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.alloc(8)),
-  SETTINGS: (peer) => peer.out.settings([]),
-  "table sizes": (peer, round) => peer.out.settings([[SETTING.headerTableBytes, round % 2 === 0 ? 0 : 4096]]),
-  PRIORITY: (peer) => peer.out.appendFrame(FRAME.priority, 0, 1, Buffer.alloc(5)),
+  PING: (peer) => peer.out.appendFrame(FRAME_TYPE.ping, 0, 0, Buffer.alloc(8)),
+  SETTINGS: (peer) => peer.out.appendSettings([]),
+  "table sizes": (peer, round) =>
+    peer.out.appendSettings([[SETTING_ID.headerTableBytes, round % 2 === 0 ? 0 : 4096]]),
+  PRIORITY: (peer) => peer.out.appendFrame(FRAME_TYPE.priority, 0, 1, Buffer.alloc(5)),
   "unknown frames": (peer) => peer.out.appendFrame(99, 0, 0, Buffer.alloc(0)),
   "empty DATA": (peer) => peer.data(1, Buffer.alloc(0)),
-  "tiny window updates": (peer) => peer.out.windowUpdate(1, 1),
+  "tiny window updates": (peer) => peer.out.appendWindowUpdate(1, 1),
   "DATA for a closed stream": (peer) => peer.data(3, Buffer.alloc(0)),
-  RST_STREAM: (peer) => peer.out.resetStream(3, ERROR.cancel),
+  RST_STREAM: (peer) => peer.out.appendResetStream(3, ERROR_CODE.cancel),
 };
 
 for (const [name, add] of Object.entries(FLOODS)) {
@@ -112,7 +113,7 @@ for (const [name, add] of Object.entries(FLOODS)) {
       peer.headers(3, requestFields(HOLD), true);
       for (let i = 0; i < 40_000; i++) add(peer, i);
       peer.flush();
-      await expectGoAway(peer, ERROR.enhanceYourCalm);
+      await expectGoAway(peer, ERROR_CODE.enhanceYourCalm);
     });
   });
 }
@@ -121,10 +122,10 @@ longTest("a header block without end closes the connection", async () => {
   const { port } = await startServer();
   for (const size of [0, 1, 1000]) {
     const peer = rawClient(port);
-    peer.out.appendFrame(FRAME.headers, 0, 1, Buffer.alloc(0));
-    for (let i = 0; i < 30_000; i++) peer.out.appendFrame(FRAME.continuation, 0, 1, Buffer.alloc(size));
+    peer.out.appendFrame(FRAME_TYPE.headers, 0, 1, Buffer.alloc(0));
+    for (let i = 0; i < 30_000; i++) peer.out.appendFrame(FRAME_TYPE.continuation, 0, 1, Buffer.alloc(size));
     peer.flush();
-    await expectGoAway(peer, ERROR.enhanceYourCalm);
+    await expectGoAway(peer, ERROR_CODE.enhanceYourCalm);
   }
 });
 
@@ -137,7 +138,7 @@ test("a header bomb fails its own call", async () => {
   const value = Buffer.alloc(3900, "x");
   const literal = Buffer.concat([Buffer.from([0x40, 1, 0x62, 0x7f, 0xbd, 0x1d]), value]);
   peer.out.appendFrame(
-    FRAME.headers,
+    FRAME_TYPE.headers,
     FLAG.endHeaders | FLAG.endStream,
     3,
     Buffer.concat([literal, Buffer.alloc(10_000, 0xbe)]),
@@ -145,7 +146,7 @@ test("a header bomb fails its own call", async () => {
   peer.call(5, ECHO);
   peer.flush();
   await waitFor("the call after it", () => peer.headersOf(5)["grpc-status"] === "0");
-  expect(peer.resetCodeOf(3)).toBe(ERROR.enhanceYourCalm);
+  expect(peer.resetCodeOf(3)).toBe(ERROR_CODE.enhanceYourCalm);
 });
 
 longTest("a peer that causes answers without reading them is closed", async () => {
@@ -186,7 +187,7 @@ longTest("the connection that holds most memory is closed when the server holds 
       peer.flush();
     }
     await waitFor("two of them are closed", () => peers.filter(({ isClosed }) => isClosed).length >= 2);
-    expect(server.heldBytes).toBeLessThan(4 * MEBIBYTE);
+    expect(server.chargedMemoryBytes).toBeLessThan(4 * MEBIBYTE);
     expect(small.isClosed).toBe(false);
   });
 });
@@ -203,7 +204,7 @@ test("complete requests whose calls do not end count as held", async () => {
     peer.flush();
     await waitFor("the connection is closed", () => peer.isClosed);
   });
-  await waitFor("nothing is held", () => server.heldBytes === 0);
+  await waitFor("nothing is held", () => server.chargedMemoryBytes === 0);
 });
 
 longTest("answers that are not read are bounded, whatever windows the client opens", async () => {
@@ -217,11 +218,11 @@ longTest("answers that are not read are bounded, whatever windows the client ope
     { maxHeldBytes: 32 * MEBIBYTE, stallMs: 200 },
   );
   let mostHeldBytes = 0;
-  const watch = setInterval(() => (mostHeldBytes = Math.max(mostHeldBytes, server.heldBytes)), 1);
+  const watch = setInterval(() => (mostHeldBytes = Math.max(mostHeldBytes, server.chargedMemoryBytes)), 1);
   await expectServiceDuring(port, async () => {
     for (const windowBytes of [0, 1]) {
       const peers = Array.from({ length: 10 }, () =>
-        rawClient(port, [[SETTING.initialWindowBytes, windowBytes]]),
+        rawClient(port, [[SETTING_ID.initialWindowBytes, windowBytes]]),
       );
       for (const peer of peers) {
         for (let id = 1; id < 512; id += 2) peer.call(id, LARGE);
@@ -234,7 +235,7 @@ longTest("answers that are not read are bounded, whatever windows the client ope
   });
   clearInterval(watch);
   expect(mostHeldBytes).toBeLessThan(64 * MEBIBYTE);
-  await waitFor("nothing is held", () => server.heldBytes === 0);
+  await waitFor("nothing is held", () => server.chargedMemoryBytes === 0);
 });
 
 test("a message in single bytes is read, and takes no more memory than it has", async () => {
@@ -247,7 +248,7 @@ test("a message in single bytes is read, and takes no more memory than it has", 
   // Until the server has read the frames, their headers count too.
   await waitFor(
     "it holds little more than the message",
-    () => server.heldBytes > 9000 && server.heldBytes < 12_000,
+    () => server.chargedMemoryBytes > 9000 && server.chargedMemoryBytes < 12_000,
   );
   peer.data(1, Buffer.from("x"), true);
   peer.flush();
@@ -260,12 +261,12 @@ longTest("half-open connections that send a byte now and then cost little", asyn
   await expectServiceDuring(port, async () => {
     const peers = Array.from({ length: 200 }, () => rawClient(port));
     // The header of a frame of 16 KB, and its first byte.
-    for (const byte of [0, 0x40, 0, FRAME.data, 0, 0, 0, 0, 1, 0]) {
+    for (const byte of [0, 0x40, 0, FRAME_TYPE.data, 0, 0, 0, 0, 1, 0]) {
       for (const peer of peers) peer.write(Buffer.from([byte]));
       await Bun.sleep(5);
     }
-    await waitFor("the bytes have arrived", () => server.heldBytes > 0);
-    expect(server.heldBytes).toBeLessThan(200 * 100);
+    await waitFor("the bytes have arrived", () => server.chargedMemoryBytes > 0);
+    expect(server.chargedMemoryBytes).toBeLessThan(200 * 100);
   });
 });
 
@@ -279,13 +280,13 @@ longTest("a slow client that asks for many large answers gets them all", async (
     },
     { maxHeldBytes: 16 * MEBIBYTE },
   );
-  const peer = rawClient(port, [[SETTING.initialWindowBytes, 100_000]]);
+  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 100_000]]);
   const ids = Array.from({ length: 100 }, (_, i) => 2 * i + 1);
   for (const id of ids) peer.call(id, LARGE);
-  peer.out.windowUpdate(0, 2 ** 30);
+  peer.out.appendWindowUpdate(0, 2 ** 30);
   peer.flush();
-  await waitFor("the server stops encoding", () => server.heldBytes > MEBIBYTE);
-  for (const id of ids) peer.out.windowUpdate(id, 2 * MEBIBYTE);
+  await waitFor("the server stops encoding", () => server.chargedMemoryBytes > MEBIBYTE);
+  for (const id of ids) peer.out.appendWindowUpdate(id, 2 * MEBIBYTE);
   peer.flush();
   await waitFor("every answer", () => ids.every((id) => peer.headersOf(id)["grpc-status"] === "0"));
   expect(peer.isClosed).toBe(false);
@@ -315,20 +316,20 @@ longTest("an idle connection does not keep the bytes that it has received", asyn
     server.serve(socket);
     deliver(socket, (out) => {
       out.appendBytes(PREFACE);
-      out.settings([]);
+      out.appendSettings([]);
     });
     const block = new HeaderEncoder().encode([], [new HeaderField(":method", "GET")]);
-    deliver(socket, (out) => out.headers(1, block, true, 16_384));
+    deliver(socket, (out) => out.appendHeaders(1, block, true, 16_384));
     return socket;
   });
-  await waitFor("every connection has had its turn", () => server.heldBytes < 100_000);
+  await waitFor("every connection has had its turn", () => server.chargedMemoryBytes < 100_000);
   await waitFor("their buffers are collected", () => bufferBytes() - bytesBefore < MEBIBYTE);
   expect(sockets.some(({ destroyed }) => destroyed)).toBe(false);
 });
 
 test("messages of a stream that arrive together are not all handled in one turn of the event loop", async () => {
   const events: string[] = [];
-  const slow = streaming(async (stream) => {
+  const slow = streamingMethod(async (stream) => {
     for await (const message of stream) {
       events.push(message.toString());
       setImmediate(() => events.push("turn"));
@@ -344,20 +345,20 @@ test("messages of a stream that arrive together are not all handled in one turn 
 });
 
 test("a message that waits for a larger one arrives although its window has grown meanwhile", async () => {
-  const peer = rawClient((await startServer()).port, [[SETTING.initialWindowBytes, 1_000_000]]);
+  const peer = rawClient((await startServer()).port, [[SETTING_ID.initialWindowBytes, 1_000_000]]);
   const send = (bytes: Buffer): void => {
     for (let at = 0; at < bytes.length; at += 16_000) peer.data(3, bytes.subarray(at, at + 16_000));
     peer.flush();
   };
-  peer.out.windowUpdate(0, 1_000_000);
+  peer.out.appendWindowUpdate(0, 1_000_000);
   peer.headers(1, requestFields(CHAT));
   peer.data(1, lengthPrefixOf(1024 * 1024));
   peer.headers(3, requestFields(CHAT));
   send(Buffer.concat([frameMessage(Buffer.alloc(40_000)), lengthPrefixOf(30_000)]));
   await waitFor("the window has grown", () =>
-    peer.received.some(({ type, streamId }) => type === FRAME.windowUpdate && streamId === 3),
+    peer.received.some(({ type, streamId }) => type === FRAME_TYPE.windowUpdate && streamId === 3),
   );
-  peer.out.resetStream(1, ERROR.cancel);
+  peer.out.appendResetStream(1, ERROR_CODE.cancel);
   send(Buffer.alloc(30_000));
   await waitFor("both messages are answered", () => peer.dataOf(3).length > 70_000);
 });
@@ -370,7 +371,7 @@ test("a body in tiny frames counts with the memory that they take", async () => 
   peer.call(3, ECHO);
   peer.flush();
   await waitFor("the later call is answered", () => peer.dataOf(3).length > 0);
-  expect(server.heldBytes).toBeGreaterThan(100_000);
+  expect(server.chargedMemoryBytes).toBeGreaterThan(100_000);
 });
 
 test("a call whose answer is not read does not keep its cancellation handler", async () => {
@@ -383,7 +384,7 @@ test("a call whose answer is not read does not keep its cancellation handler", a
       kept.resolve(each.onCancelled);
     }),
   });
-  const peer = rawClient(port, [[SETTING.initialWindowBytes, 0]]);
+  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
   peer.call(1, HOLD);
   peer.flush();
   expect(await kept.promise).toBeNull();
@@ -407,13 +408,13 @@ test.each(["left open", "reset"])(
     const block = new HeaderEncoder().encode([], fields);
     deliver(socket, (out) => {
       out.appendBytes(PREFACE);
-      out.settings([]);
+      out.appendSettings([]);
       for (let id = 1; id < 2000; id += 2) {
-        out.headers(id, block, true, 16_384);
-        if (then === "reset") out.resetStream(id, ERROR.cancel);
+        out.appendHeaders(id, block, true, 16_384);
+        if (then === "reset") out.appendResetStream(id, ERROR_CODE.cancel);
       }
     });
     expect(started).toBeWithin(256, 258);
-    await waitFor("all are answered", () => server.heldBytes === 0);
+    await waitFor("all are answered", () => server.chargedMemoryBytes === 0);
   },
 );

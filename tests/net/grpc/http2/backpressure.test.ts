@@ -1,13 +1,13 @@
 /** Clients that ask for more than a server can hold are slowed down, and get everything. */
 import { afterEach, expect, jest, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
-import { ERROR, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
-import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
+import { ERROR_CODE, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
+import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage, lengthPrefixOf } from "../../../../src/net/grpc/message.ts";
 import type { Method, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import type { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { sendUnaryRequest } from "../../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -37,7 +37,7 @@ function longAnswer(piece: () => Buffer, release: () => void = () => {}): Method
   return unary((_, each) => {
     each.sendChunked({ byteLength: MEBIBYTE, chunks: pieces(), release });
     each.end();
-  }, new TurnQueue());
+  }, new FairScheduler());
 }
 
 /** Makes all calls at once on one connection. Resolves to the size of each answer, or its error. */
@@ -55,7 +55,7 @@ function callAll(port: number, count: number, request: Buffer): Promise<(number 
 longTest("I3: 300 large answers on one connection all arrive, and few are held at a time", async () => {
   let [mostBytes, released] = [0, 0];
   const piece = (): Buffer => {
-    mostBytes = Math.max(mostBytes, server.heldBytes);
+    mostBytes = Math.max(mostBytes, server.chargedMemoryBytes);
     return PIECE;
   };
   const { port, server }: { port: number; server: GrpcServer } = await startServer(
@@ -75,9 +75,9 @@ longTest.each([
 ])("I3: %d requests of %d bytes wait at their client while the server is busy", async (count, bytes) => {
   let mostBytes = 0;
   const slow = unary((_, each) => {
-    mostBytes = Math.max(mostBytes, server.heldBytes);
+    mostBytes = Math.max(mostBytes, server.chargedMemoryBytes);
     setTimeout(() => succeed(each), 5);
-  }, new TurnQueue());
+  }, new FairScheduler());
   const { port, server }: { port: number; server: GrpcServer } = await startServer(
     { [METHOD]: slow },
     { maxCallsPerConnection: 2000 },
@@ -93,7 +93,7 @@ test("I4: a light client is served while others have filled the room for calls",
   const waiting: ServerCall[] = [];
   const method = unary(
     (request, each) => (request.length > 0 ? succeed(each) : void waiting.push(each)),
-    new TurnQueue(),
+    new FairScheduler(),
   );
   const { port } = await startServer({ [METHOD]: method }, { maxCallsPerConnection: 2000 });
   const heavy = [1, 2, 3].map(() => callAll(port, 1100, Buffer.alloc(0)));
@@ -122,10 +122,10 @@ longTest("I4: clients that stop in the middle of large requests do not stop anot
 
 longTest("I4: an answer that the client ignores does not stop its others", async () => {
   const { port } = await startServer({ [METHOD]: longAnswer(() => PIECE) }, { maxHeldBytes: 32 * MEBIBYTE });
-  const peer = rawClient(port, [[SETTING.initialWindowBytes, 1000]]);
-  peer.out.windowUpdate(0, 2 ** 30);
+  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 1000]]);
+  peer.out.appendWindowUpdate(0, 2 ** 30);
   for (const id of [1, 3]) peer.call(id, METHOD);
-  peer.out.windowUpdate(3, 2 * MEBIBYTE);
+  peer.out.appendWindowUpdate(3, 2 * MEBIBYTE);
   peer.flush();
   await waitFor("the second answer", () => peer.headersOf(3)["grpc-status"] === "0");
   expect(peer.dataOf(1)).toHaveLength(1000);
@@ -138,12 +138,12 @@ test("a long answer is released when its call is reset, its connection is lost, 
     return PIECE;
   };
   const { port } = await startServer({ [METHOD]: longAnswer(piece, () => (released += 1)) });
-  const peer = rawClient(port, [[SETTING.initialWindowBytes, 1000]]);
+  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 1000]]);
   for (const id of [1, 3]) peer.call(id, METHOD);
   peer.flush();
   await waitFor("both have begun", () => peer.dataOf(3).length === 1000);
   expect(released).toBe(0);
-  peer.out.resetStream(1, ERROR.cancel);
+  peer.out.appendResetStream(1, ERROR_CODE.cancel);
   peer.flush();
   await waitFor("one is released", () => released === 1);
   peer.hangUp();
@@ -164,7 +164,7 @@ test("a client that never reads is closed when memory is short, and that is repo
     { [METHOD]: eager },
     { maxHeldBytes: 4 * MEBIBYTE, stallMs: 20, onDropped },
   );
-  const peer = rawClient(port, [[SETTING.initialWindowBytes, 0]]);
+  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
   peer.call(1, METHOD);
   peer.flush();
   await waitFor("the connection is closed", () => peer.isClosed);
@@ -178,8 +178,8 @@ test("a peer sends a batch of entries without waiting for a window", async () =>
   peer.flush();
   await waitFor("the answer", () => peer.headersOf(1)["grpc-status"] === "0");
   const settings = peer.received.findLast(
-    ({ type, byteLength }) => type === FRAME.settings && byteLength > 0,
+    ({ type, byteLength }) => type === FRAME_TYPE.settings && byteLength > 0,
   );
-  expect(settings?.payload.readUInt16BE(0)).toBe(SETTING.initialWindowBytes);
+  expect(settings?.payload.readUInt16BE(0)).toBe(SETTING_ID.initialWindowBytes);
   expect(settings?.payload.readUInt32BE(2)).toBeGreaterThan(MEBIBYTE);
 });

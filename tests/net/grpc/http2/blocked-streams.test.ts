@@ -2,10 +2,10 @@
 import { Duplex } from "node:stream";
 import { afterEach, expect, test } from "bun:test";
 import { Http2Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
-import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
+import { ERROR_CODE } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
-import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
+import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
 
@@ -48,8 +48,8 @@ async function blockedStreams(windowBytes: number) {
     connection.receive(out.take());
   };
   connection.receive(PREFACE);
-  receive(1, (out) => out.settings([[SETTING.initialWindowBytes, windowBytes]]));
-  receive(STREAMS, (out, at) => out.headers(2 * at + 1, Buffer.alloc(0), true, 16_384));
+  receive(1, (out) => out.appendSettings([[SETTING_ID.initialWindowBytes, windowBytes]]));
+  receive(STREAMS, (out, at) => out.appendHeaders(2 * at + 1, Buffer.alloc(0), true, 16_384));
   await new Promise((resolve) => setImmediate(resolve));
   seen.queueReads = 0;
   return { seen, receive };
@@ -57,20 +57,20 @@ async function blockedStreams(windowBytes: number) {
 
 test("window updates of the connection do not visit streams that wait for their own windows", async () => {
   const { seen, receive } = await blockedStreams(0);
-  receive(FRAMES, (out) => out.windowUpdate(0, 1024));
+  receive(FRAMES, (out) => out.appendWindowUpdate(0, 1024));
   expect(seen.queueReads).toBeLessThan(10 * FRAMES);
 });
 
 test("window updates of one stream do not visit all streams that wait for memory", async () => {
   const { seen, receive } = await blockedStreams(1);
-  receive(FRAMES, (out) => out.windowUpdate(3, 1024));
+  receive(FRAMES, (out) => out.appendWindowUpdate(3, 1024));
   expect(seen.queueReads).toBeLessThan(10 * FRAMES);
 });
 
 test("a client may change the windows of many streams often, but not without limit", async () => {
   const { seen, receive } = await blockedStreams(1);
   const change = (count: number): void =>
-    receive(count, (out, at) => out.settings([[SETTING.initialWindowBytes, at % 2]]));
+    receive(count, (out, at) => out.appendSettings([[SETTING_ID.initialWindowBytes, at % 2]]));
   change(100);
   expect(seen.closeReason).toBe("");
   change(9000);
@@ -80,6 +80,6 @@ test("a client may change the windows of many streams often, but not without lim
 test("an answer that waits for memory is sent when the call that holds the memory is cancelled", async () => {
   const { seen, receive } = await blockedStreams(1);
   expect(seen.encodedAnswers).toBe(1);
-  receive(1, (out) => out.resetStream(1, ERROR.cancel));
+  receive(1, (out) => out.appendResetStream(1, ERROR_CODE.cancel));
   await waitFor("the next answer is encoded", () => seen.encodedAnswers === 2);
 });

@@ -1,8 +1,8 @@
 import { connect } from "node:net";
 import { afterEach, expect, test } from "bun:test";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
-import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
-import { Liveness } from "../../../../src/net/grpc/http2/liveness.ts";
+import { ERROR_CODE, FLAG, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
+import { LivenessMonitor } from "../../../../src/net/grpc/http2/liveness.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
@@ -89,7 +89,7 @@ test("a call waits until the server accepts more calls", async () => {
 });
 
 async function reactToCall(peer: RawPeer, react: (peer: RawPeer) => void): Promise<void> {
-  await waitFor("the call has arrived", () => peer.received.some(({ type }) => type === FRAME.data));
+  await waitFor("the call has arrived", () => peer.received.some(({ type }) => type === FRAME_TYPE.data));
   react(peer);
   peer.flush();
 }
@@ -106,33 +106,39 @@ async function outcomeOf(
 const RESPONSE = { ":status": "200", "content-type": "application/grpc" };
 
 test("a call is unseen only if the server says so", async () => {
-  expect(await outcomeOf((peer) => peer.out.resetStream(1, ERROR.refusedStream))).toEqual([
+  expect(await outcomeOf((peer) => peer.out.appendResetStream(1, ERROR_CODE.refusedStream))).toEqual([
     STATUS.unavailable,
     true,
   ]);
-  expect(await outcomeOf((peer) => peer.out.goAway(0, ERROR.none, ""))).toEqual([STATUS.unavailable, true]);
+  expect(await outcomeOf((peer) => peer.out.appendGoAway(0, ERROR_CODE.none, ""))).toEqual([
+    STATUS.unavailable,
+    true,
+  ]);
 });
 
 test("a call that may have been processed is never unseen", async () => {
   const reactions: readonly ((peer: RawPeer) => void)[] = [
     (peer) => peer.hangUp(),
     (peer) => {
-      peer.out.goAway(1, ERROR.none, "");
+      peer.out.appendGoAway(1, ERROR_CODE.none, "");
       setTimeout(() => peer.hangUp(), 10);
     },
     (peer) => {
       // The server has begun to answer.
       peer.headers(1, RESPONSE);
-      peer.out.resetStream(1, ERROR.refusedStream);
+      peer.out.appendResetStream(1, ERROR_CODE.refusedStream);
     },
     (peer) => {
       peer.headers(1, RESPONSE);
-      peer.out.goAway(0, ERROR.none, "");
+      peer.out.appendGoAway(0, ERROR_CODE.none, "");
     },
   ];
   for (const reaction of reactions) expect(await outcomeOf(reaction)).toEqual([STATUS.unavailable, false]);
-  expect(await outcomeOf((peer) => peer.out.resetStream(1, ERROR.cancel))).toEqual([STATUS.cancelled, false]);
-  expect(await outcomeOf((peer) => peer.out.resetStream(1, ERROR.internal))).toEqual([
+  expect(await outcomeOf((peer) => peer.out.appendResetStream(1, ERROR_CODE.cancel))).toEqual([
+    STATUS.cancelled,
+    false,
+  ]);
+  expect(await outcomeOf((peer) => peer.out.appendResetStream(1, ERROR_CODE.internal))).toEqual([
     STATUS.internal,
     false,
   ]);
@@ -179,7 +185,7 @@ test("a client replaces a connection on which nothing comes back", async () => {
 test("a connection without a first frame in time is given up", async () => {
   const reasons: string[] = [];
   const giveUp = (reason: string): void => void reasons.push(reason);
-  const liveness = new Liveness({ handshakeTimeoutMs: 1, silenceMs: 1 }, () => {}, giveUp);
+  const liveness = new LivenessMonitor({ handshakeTimeoutMs: 1, silenceMs: 1 }, () => {}, giveUp);
   onCleanUp(() => liveness.close());
   await waitFor("the time is over", () => reasons.length > 0);
   expect(reasons).toEqual(["no handshake in time"]);
@@ -188,7 +194,7 @@ test("a connection without a first frame in time is given up", async () => {
 test("a silent connection gets a PING, and is closed if nothing comes back", async () => {
   const { port } = await startServer({}, { silenceMs: 50 });
   const peer = rawClient(port);
-  await waitFor("a PING", () => peer.received.some(({ type }) => type === FRAME.ping));
+  await waitFor("a PING", () => peer.received.some(({ type }) => type === FRAME_TYPE.ping));
   await waitFor("the connection is closed", () => peer.isClosed);
 });
 
@@ -197,13 +203,13 @@ test("a PING is answered, with a call and alone", async () => {
   const peer = rawClient(port);
   const answers = (): readonly string[] =>
     peer.received
-      .filter(({ type, flags }) => type === FRAME.ping && flags === FLAG.ack)
+      .filter(({ type, flags }) => type === FRAME_TYPE.ping && flags === FLAG.ack)
       .map(({ payload }) => String(payload));
-  peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.from("12345678"));
+  peer.out.appendFrame(FRAME_TYPE.ping, 0, 0, Buffer.from("12345678"));
   peer.call(1, ECHO);
   peer.flush();
   await waitFor("both answers", () => answers().length === 1 && peer.headersOf(1)["grpc-status"] === "0");
-  peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.from("abcdefgh"));
+  peer.out.appendFrame(FRAME_TYPE.ping, 0, 0, Buffer.from("abcdefgh"));
   peer.flush();
   await waitFor("the second answer", () => answers().length === 2);
   expect(answers()).toEqual(["12345678", "abcdefgh"]);
@@ -213,9 +219,9 @@ test("the PING with which grpc-go measures the bandwidth is answered later on a 
   const { port } = await startServer({});
   const peer = rawClient(port);
   const sentAtMs = performance.now();
-  peer.out.appendFrame(FRAME.ping, 0, 0, Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]));
+  peer.out.appendFrame(FRAME_TYPE.ping, 0, 0, Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]));
   peer.flush();
-  await waitFor("the answer", () => peer.received.some(({ type }) => type === FRAME.ping));
+  await waitFor("the answer", () => peer.received.some(({ type }) => type === FRAME_TYPE.ping));
   expect(performance.now() - sentAtMs).toBeGreaterThan(100);
 });
 
@@ -226,7 +232,7 @@ test("a peer that answers each PING is not given up, even if timers are late", a
     pings++;
     liveness.onDataReceived();
   };
-  const liveness = new Liveness({ handshakeTimeoutMs: 60_000, silenceMs: 5 }, answerAtOnce, (reason) =>
+  const liveness = new LivenessMonitor({ handshakeTimeoutMs: 60_000, silenceMs: 5 }, answerAtOnce, (reason) =>
     reasons.push(reason),
   );
   onCleanUp(() => liveness.close());

@@ -10,8 +10,8 @@ import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
-import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { streamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { sendUnaryRequest } from "../../../../src/net/grpc/client/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { Random } from "../../../../src/base/random.ts";
@@ -83,7 +83,7 @@ const RESPONSES = [
   { ":status": "503" },
 ] as const;
 
-const queue = new TurnQueue();
+const queue = new FairScheduler();
 
 /** Messages that handlers got, and streaming handlers that run. */
 let handledMessages = 0;
@@ -109,7 +109,7 @@ const server = new GrpcServer({
     ["/Late", unary((_, call) => void setImmediate(() => call.end()))],
     [
       "/Chat",
-      streaming(async (stream) => {
+      streamingMethod(async (stream) => {
         openChats += 1;
         try {
           for await (const message of stream) {
@@ -132,7 +132,7 @@ async function attackServer(random: Random): Promise<number> {
   server.serve(socket as unknown as Duplex);
   const preface = new FrameWriter();
   preface.appendBytes(PREFACE);
-  preface.settings([]);
+  preface.appendSettings([]);
   socket.emit("data", preface.take());
   return feed(socket, new RandomFrames(random, true, REQUESTS), random);
 }
@@ -163,7 +163,7 @@ async function attackClient(random: Random): Promise<number> {
     );
   }
   const preface = new FrameWriter();
-  preface.settings([]);
+  preface.appendSettings([]);
   socket.emit("data", preface.take());
   frames.opened(2 * ends.length - 1);
   const count = await feed(socket, frames, random);
@@ -212,7 +212,7 @@ export async function fuzz(
     report?.(count);
   }
   await Bun.sleep(20);
-  if (server.heldBytes !== 0) throw new Error(`${server.heldBytes} bytes are still held`);
+  if (server.chargedMemoryBytes !== 0) throw new Error(`${server.chargedMemoryBytes} bytes are still held`);
   if (handledMessages < frames / 100)
     throw new Error(`only ${handledMessages} messages have reached a handler`);
   if (openChats !== 0) throw new Error(`${openChats} streaming handlers still run`);

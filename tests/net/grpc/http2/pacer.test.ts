@@ -1,6 +1,6 @@
 /** The pacer on a modelled link, in virtual time. tests/system/chaos/narrow-links.ts has real ones. */
 import { expect, test } from "bun:test";
-import { Pacer } from "../../../../src/net/grpc/http2/pacer.ts";
+import { UploadPacer } from "../../../../src/net/grpc/http2/pacer.ts";
 
 const FRAME_BYTES = 16_384;
 
@@ -37,8 +37,8 @@ class Link {
     };
     const ping = (deliver = (): void => {}): void =>
       void this.#answers.push({ atMs: this.#queue(17) + this.roundTripMs, deliver });
-    const pacer = new Pacer(
-      { ping, resume },
+    const pacer = new UploadPacer(
+      { ping, resumeSending: resume },
       { onSlowLink: (rate) => this.slowRates.push(rate) },
       () => this.nowMs,
     );

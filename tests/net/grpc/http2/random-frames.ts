@@ -1,4 +1,4 @@
-import { FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
+import { FLAG, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { HeaderEncoder } from "../../../../src/net/grpc/http2/hpack/header-encoder.ts";
 import { HeaderField } from "../../../../src/net/grpc/http2/hpack/header-table.ts";
@@ -47,17 +47,17 @@ export class RandomFrames {
     // Before the first HEADERS, every frame of a stream would end the connection.
     switch (this.#lastStreamId < 0 ? 10 : random.int(0, 15)) {
       case 0:
-        return writer.resetStream(streamId, random.int(0, 14));
+        return writer.appendResetStream(streamId, random.int(0, 14));
       case 1:
-        return writer.windowUpdate(random.chance(0.3) ? 0 : streamId, random.int(1, 100_000));
+        return writer.appendWindowUpdate(random.chance(0.3) ? 0 : streamId, random.int(1, 100_000));
       case 2:
-        return writer.appendFrame(FRAME.ping, random.int(0, 1), 0, Buffer.alloc(8));
+        return writer.appendFrame(FRAME_TYPE.ping, random.int(0, 1), 0, Buffer.alloc(8));
       case 3:
         return this.#addSettings(writer);
       case 4:
         return writer.appendFrame(random.int(10, 255), random.int(0, 255), streamId, this.#bytes(20));
       case 5:
-        return writer.appendFrame(FRAME.priority, 0, streamId, Buffer.alloc(5));
+        return writer.appendFrame(FRAME_TYPE.priority, 0, streamId, Buffer.alloc(5));
       case 6:
       case 7:
       case 8:
@@ -76,7 +76,7 @@ export class RandomFrames {
       ([name, value]) => new HeaderField(name, value),
     );
     const block = this.#random.chance(0.5) ? this.#encoder.encode(fields) : this.#encoder.encode([], fields);
-    writer.headers(streamId, block, this.#random.chance(0.3), this.#random.int(1, 3) * 50);
+    writer.appendHeaders(streamId, block, this.#random.chance(0.3), this.#random.int(1, 3) * 50);
   }
 
   #addData(writer: FrameWriter, streamId: number): void {
@@ -85,14 +85,14 @@ export class RandomFrames {
     const start = random.chance(0.8) ? 0 : random.int(0, message.length);
     const end = random.chance(0.8) ? message.length : random.int(start, message.length);
     const payload = message.subarray(start, Math.min(end, start + 16_384));
-    writer.appendFrame(FRAME.data, random.chance(0.5) ? FLAG.endStream : 0, streamId, payload);
+    writer.appendFrame(FRAME_TYPE.data, random.chance(0.5) ? FLAG.endStream : 0, streamId, payload);
   }
 
   #addSettings(writer: FrameWriter): void {
     const random = this.#random;
-    if (random.chance(0.5)) return writer.appendFrame(FRAME.settings, FLAG.ack, 0, Buffer.alloc(0));
+    if (random.chance(0.5)) return writer.appendFrame(FRAME_TYPE.settings, FLAG.ack, 0, Buffer.alloc(0));
     const values = [random.int(0, 8192), random.int(0, 1), random.int(0, 300), random.int(0, 100_000)];
-    writer.settings(
+    writer.appendSettings(
       random.subset(
         values.map((value, i) => [i + 1, value] as const),
         0.5,

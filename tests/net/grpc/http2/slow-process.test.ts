@@ -1,7 +1,7 @@
 /** Connections of a process that is held up by its disk or its CPU. */
 import { afterEach, expect, jest, test } from "bun:test";
 import { createMemorySocketPair } from "../../../../src/net/grpc/memory-socket.ts";
-import { YIELD_CHUNK } from "../../../../src/net/grpc/server/server-call.ts";
+import { CHUNK_NOT_READY_YET } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { call, closeAll, ECHO, newClient, serverOptions, startServer } from "../serving.ts";
@@ -27,9 +27,9 @@ test("the event loop runs when a long message pauses", async () => {
       setTimeout(() => (hasTurned = true), 1);
       // Longer than a turn of the server's queue. The timer is due in the next turn of the event loop, or the one after it.
       Bun.sleepSync(6);
-      yield YIELD_CHUNK;
+      yield CHUNK_NOT_READY_YET;
       Bun.sleepSync(6);
-      yield YIELD_CHUNK;
+      yield CHUNK_NOT_READY_YET;
       turns.push(hasTurned);
       yield Buffer.from(text);
     }

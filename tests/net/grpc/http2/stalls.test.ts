@@ -1,10 +1,10 @@
 /** Senders that stop altogether while one of their streams has no window, as HAProxy does. */
 import { afterEach, expect } from "bun:test";
-import { FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
-import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
+import { FLAG, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
+import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { closeAll, startServer } from "../serving.ts";
@@ -13,7 +13,7 @@ import { longTest } from "../../../long-test.ts";
 afterEach(closeAll);
 
 const PUT = "/test.Service/Put";
-const METHODS = { [PUT]: unary((_, call) => call.reply(Buffer.alloc(0)), new TurnQueue()) };
+const METHODS = { [PUT]: unary((_, call) => call.reply(Buffer.alloc(0)), new FairScheduler()) };
 const MEBIBYTE = 1024 * 1024;
 const REQUEST = frameMessage(Buffer.alloc(900_000));
 const FRAME_BYTES = 16_384;
@@ -33,10 +33,10 @@ async function sendInTurns(port: number, count: number): Promise<readonly number
       peer.flush();
       await Bun.sleep(1);
       for (const { type, streamId, payload } of peer.received.splice(0)) {
-        if (type === FRAME.windowUpdate) add(streamId, payload.readUInt32BE(0));
-        else if (type === FRAME.ping) peer.out.appendFrame(FRAME.ping, FLAG.ack, 0, payload);
-        else if (type === FRAME.settings && payload.length === 6) {
-          expect(payload.readUInt16BE(0)).toBe(SETTING.initialWindowBytes);
+        if (type === FRAME_TYPE.windowUpdate) add(streamId, payload.readUInt32BE(0));
+        else if (type === FRAME_TYPE.ping) peer.out.appendFrame(FRAME_TYPE.ping, FLAG.ack, 0, payload);
+        else if (type === FRAME_TYPE.settings && payload.length === 6) {
+          expect(payload.readUInt16BE(0)).toBe(SETTING_ID.initialWindowBytes);
           initialBytes = payload.readUInt32BE(2);
         }
       }
@@ -63,7 +63,7 @@ async function sendInTurns(port: number, count: number): Promise<readonly number
 longTest.each([4, 40])("%d large requests that are sent in turns all arrive", async (count) => {
   const { port, server } = await startServer(METHODS);
   expect(new Set(await sendInTurns(port, count))).toEqual(new Set([STATUS.ok]));
-  expect(server.heldBytes).toBe(0);
+  expect(server.chargedMemoryBytes).toBe(0);
 });
 
 longTest(

@@ -1,6 +1,6 @@
 /** One interface for our client and the one of grpc-js, so that both can run the same cases. */
 import { Client, credentials, Metadata as JsMetadata, status, type StatusObject } from "@grpc/grpc-js";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
@@ -35,7 +35,7 @@ export type OpenInteropCall = (method: string, options?: InteropOptions) => Inte
 const DEFAULT_TIMEOUT_MS = 20_000;
 
 function methodOf(name: string): InteropMethod {
-  return defined(METHODS.get(name), `no method ${name}`);
+  return requireDefined(METHODS.get(name), `no method ${name}`);
 }
 
 function find(metadata: Metadata, name: string): MetadataValue | undefined {
@@ -59,7 +59,7 @@ export function callsOf(client: GrpcClient): OpenInteropCall {
       header: (key) => find(stream.call.metadata, key),
       end: async () => {
         while ((await next()) !== null);
-        const { error } = defined(stream.outcome, "the call is not over");
+        const { error } = requireDefined(stream.outcome, "the call is not over");
         return {
           status: error?.status ?? 0,
           message: error?.message ?? "",

@@ -1,11 +1,11 @@
 /** grpc.testing.TestService, served by our server and by the one of grpc-js. */
 import { Metadata as JsMetadata, Server, ServerCredentials, type ServerDuplexStream } from "@grpc/grpc-js";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { Metadata } from "../../../../src/net/grpc/metadata.ts";
 import type { Method } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcError } from "../../../../src/net/grpc/status.ts";
-import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
+import { streamingMethod } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { METHODS, type InteropMethod, type Message } from "./interop-messages.ts";
 
@@ -70,7 +70,7 @@ export const interopMethods: ReadonlyMap<string, Method> = new Map([
   ],
   ...Object.entries(HANDLERS).map(([name, handle]) => {
     const method = methodOf(name);
-    const served = streaming(async (stream) => {
+    const served = streamingMethod(async (stream) => {
       const { call } = stream;
       const { metadata } = call;
       const only = (key: string): Metadata => metadata.filter(([name]) => name === key);
@@ -133,5 +133,5 @@ async function serveGrpcJs(name: string, call: JsCall): Promise<void> {
 }
 
 function methodOf(name: string): InteropMethod {
-  return defined(METHODS.get(`TestService.${name}`), `no method ${name}`);
+  return requireDefined(METHODS.get(`TestService.${name}`), `no method ${name}`);
 }

@@ -2,10 +2,10 @@ import { afterEach, expect, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import {
-  requestResponseStream,
-  type ServeMessage,
+  streamingMethodAnsweringInOrder,
+  type RequestMessageHandler,
 } from "../../../../src/net/grpc/server/answering-method.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { call, newClient, closeAll, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
@@ -15,8 +15,10 @@ const PATH = "/test.Service/Answer";
 afterEach(closeAll);
 
 /** Sends the texts on one stream, ends it, and resolves to the answers. */
-async function answersTo(texts: readonly string[], serve: ServeMessage): Promise<string[]> {
-  const { port } = await startServer({ [PATH]: requestResponseStream(() => serve, new TurnQueue()) });
+async function answersTo(texts: readonly string[], serve: RequestMessageHandler): Promise<string[]> {
+  const { port } = await startServer({
+    [PATH]: streamingMethodAnsweringInOrder(() => serve, new FairScheduler()),
+  });
   const stream = new ClientStream(newClient(port), PATH, { timeoutMs: 60_000 });
   for (const text of texts) stream.call.send(frameMessage(Buffer.from(text)));
   stream.call.halfClose();
@@ -57,12 +59,12 @@ test("an error ends the stream with its status", async () => {
 
 test("a call that is counted late, as after it was held, brings the bytes that it has received", async () => {
   const traffic = { sentBytes: 0, receivedBytes: 0 };
-  const countingLate = requestResponseStream(
+  const countingLate = streamingMethodAnsweringInOrder(
     (served) => async (request) => {
       served.attachTrafficCounters(traffic, { sent: 0, received: 0 });
       return request;
     },
-    new TurnQueue(),
+    new FairScheduler(),
   );
   const { port } = await startServer({ [PATH]: countingLate });
   await call(newClient(port), PATH, "abc");

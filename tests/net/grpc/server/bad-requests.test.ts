@@ -94,5 +94,5 @@ test("a streaming handler ends when a message is refused", async () => {
   peer.data(1, Buffer.from([0, 255, 255, 255, 255]));
   peer.flush();
   await waitFor("the status", () => peer.headersOf(1)["grpc-status"]);
-  await waitFor("the handler has ended", () => server.heldBytes === 0);
+  await waitFor("the handler has ended", () => server.chargedMemoryBytes === 0);
 });

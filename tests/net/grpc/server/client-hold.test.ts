@@ -4,7 +4,7 @@ import { createServer, type Socket } from "node:net";
 import { createSecureContext } from "node:tls";
 import {
   monitorIdleConnection,
-  type IdleConnectionEnd,
+  type IdleConnectionEndReason,
 } from "../../../../src/net/grpc/client/client-hold.ts";
 import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
@@ -16,7 +16,7 @@ const TLS = { credentials: { context: createSecureContext() }, allowsPlain: fals
 
 afterEach(closeAll);
 
-function endOf(port: number, tls: boolean): Promise<IdleConnectionEnd> {
+function endOf(port: number, tls: boolean): Promise<IdleConnectionEndReason> {
   const address = `127.0.0.1:${port}`;
   const socket = tls ? openTls(address, TLS) : openPlain(address);
   return new Promise((resolve) => void monitorIdleConnection(socket, resolve));
@@ -50,7 +50,7 @@ test.each([false, true])("E12: an answer in another protocol is no refusal (TLS:
 
 test("a connection that its holder closes reports no end", async () => {
   const accepted = Promise.withResolvers<Socket>();
-  const ends: IdleConnectionEnd[] = [];
+  const ends: IdleConnectionEndReason[] = [];
   const close = monitorIdleConnection(openPlain(`127.0.0.1:${await listen(accepted.resolve)}`), (end) =>
     ends.push(end),
   );

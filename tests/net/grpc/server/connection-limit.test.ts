@@ -18,9 +18,9 @@ test("most descriptors go to connections, and the shares never exceed the limit"
   expect(divideDescriptorLimit(20_000).maxIncomingConnections).toBeGreaterThan(15_000);
   expect(divideDescriptorLimit(Infinity).maxIncomingConnections).toBe(100_000);
   for (const limit of [64, 256, 1024, 65_536]) {
-    const { reservedDescriptors, peerAndProbeConnections, maxIncomingConnections } =
+    const { reservedForOwnUse, reservedForPeersAndProbes, maxIncomingConnections } =
       divideDescriptorLimit(limit);
-    expect(reservedDescriptors + peerAndProbeConnections + maxIncomingConnections).toBe(limit);
+    expect(reservedForOwnUse + reservedForPeersAndProbes + maxIncomingConnections).toBe(limit);
   }
 });
 

@@ -2,7 +2,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { jsonGateway } from "../../../../src/api/http/json-gateway.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
-import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
+import { ERROR_CODE, FLAG, FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
 import { MAX_STREAM_ID } from "../../../../src/net/grpc/http2/stream-table.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
@@ -25,13 +25,13 @@ test("calls are accepted until the client has seen GOAWAY", async () => {
   peer.flush();
   await waitFor("the first answer", () => peer.headersOf(3)["grpc-status"] === "0");
   const drained = server.drain(50_000, 50_000);
-  await waitFor("a PING", () => peer.received.some(({ type }) => type === FRAME.ping));
+  await waitFor("a PING", () => peer.received.some(({ type }) => type === FRAME_TYPE.ping));
   peer.call(5, ECHO);
-  peer.out.appendFrame(FRAME.ping, FLAG.ack, 0, Buffer.alloc(8));
+  peer.out.appendFrame(FRAME_TYPE.ping, FLAG.ack, 0, Buffer.alloc(8));
   peer.call(7, ECHO);
   peer.flush();
-  await expectReset(peer, 7, ERROR.refusedStream);
-  const goAways = peer.received.filter(({ type }) => type === FRAME.goAway);
+  await expectReset(peer, 7, ERROR_CODE.refusedStream);
+  const goAways = peer.received.filter(({ type }) => type === FRAME_TYPE.goAway);
   expect(goAways.map(({ payload }) => payload.readUInt32BE(0))).toEqual([MAX_STREAM_ID, 5]);
   expect(peer.headersOf(5)["grpc-status"]).toBe("0");
   peer.data(1, NO_BYTES, true);

@@ -5,7 +5,7 @@ import { Client, compressionAlgorithms, credentials } from "@grpc/grpc-js";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { CHAT, closeAll, ECHO, onCleanUp, startServer } from "../serving.ts";
@@ -35,20 +35,20 @@ longTest("compressed and plain messages of a stream keep their order", async () 
   for (const [at, message] of messages.entries()) stream.write(message, at % 3 === 1 ? "2" : ("0" as never));
   stream.end();
   expect(await stream.toArray()).toEqual(messages);
-  await waitFor("nothing is held", () => server.heldBytes < 1000);
+  await waitFor("nothing is held", () => server.chargedMemoryBytes < 1000);
 });
 
 test("many small requests that become large wait for room", async () => {
   let [served, mostHeld] = [0, 0];
   const length = unary((request, call) => {
     served += request.length;
-    mostHeld = Math.max(mostHeld, served + server.heldBytes);
+    mostHeld = Math.max(mostHeld, served + server.chargedMemoryBytes);
     setTimeout(() => {
       served -= request.length;
       call.send(frameMessage(Buffer.from(String(request.length))));
       call.end();
     }, 20);
-  }, new TurnQueue());
+  }, new FairScheduler());
   const { port, server } = await startServer({ [ECHO]: length });
   const peer = rawClient(port);
   const message = gzipSync(Buffer.alloc(1_000_000));

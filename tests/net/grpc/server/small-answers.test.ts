@@ -2,11 +2,11 @@
 import { Duplex } from "node:stream";
 import { afterEach, expect, test } from "bun:test";
 import { Http2Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
-import { FRAME } from "../../../../src/net/grpc/http2/frame.ts";
+import { FRAME_TYPE } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameReader } from "../../../../src/net/grpc/http2/frame-reader.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
-import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
+import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
@@ -19,7 +19,7 @@ const nextTurn = () => new Promise((resolve) => setImmediate(resolve));
 function openCalls(count: number, windowBytes = 65_535) {
   const payloads: Buffer[] = [];
   const reader = new FrameReader((frame) => {
-    if (frame.type === FRAME.data) payloads.push(Buffer.from(frame.payload));
+    if (frame.type === FRAME_TYPE.data) payloads.push(Buffer.from(frame.payload));
   });
   const socket = new Duplex({
     read() {},
@@ -41,11 +41,11 @@ function openCalls(count: number, windowBytes = 65_535) {
   });
   const out = new FrameWriter();
   out.appendBytes(PREFACE);
-  out.settings([[SETTING.initialWindowBytes, windowBytes]]);
-  for (let at = 0; at < count; at++) out.headers(2 * at + 1, Buffer.of(0x83), true, 16_384);
+  out.appendSettings([[SETTING_ID.initialWindowBytes, windowBytes]]);
+  for (let at = 0; at < count; at++) out.appendHeaders(2 * at + 1, Buffer.of(0x83), true, 16_384);
   connection.receive(out.take());
   const allow = (streamId: number, bytes: number): void => {
-    out.windowUpdate(streamId, bytes);
+    out.appendWindowUpdate(streamId, bytes);
     connection.receive(out.take());
   };
   return { calls, allow, data: (): Buffer => Buffer.concat(payloads) };

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { FairScheduler } from "../../../../src/net/grpc/server/turn-queue.ts";
 
 test("tasks run in order, and leave time for timers between turns", async () => {
-  const queue = new TurnQueue();
+  const queue = new FairScheduler();
   const ran: number[] = [];
   let turns = 0;
   const count = (): void => {
@@ -30,7 +30,7 @@ test("tasks run in order, and leave time for timers between turns", async () => 
 test("I4: an owner that asks for little does not wait for those that ask for much, on any clock", () => {
   let nowMs = 0;
   const deferred: (() => void)[] = [];
-  const queue = new TurnQueue({
+  const queue = new FairScheduler({
     nowMs: () => nowMs,
     defer: (action) => void deferred.push(action),
     setTimer: () => ({ cancel() {} }),
@@ -52,7 +52,7 @@ test("I4: an owner that asks for little does not wait for those that ask for muc
 test("I4: after bulk work, other work gets three turns in a row, and then the queue goes on", () => {
   const deferred: (() => void)[] = [];
   const defer = (action: () => void) => void deferred.push(action);
-  const queue = new TurnQueue({ nowMs: () => 0, defer, setTimer: () => ({ cancel() {} }) });
+  const queue = new FairScheduler({ nowMs: () => 0, defer, setTimer: () => ({ cancel() {} }) });
   const events: string[] = [];
   const other = (left: number): void => {
     events.push("other");
@@ -74,7 +74,7 @@ function bulkWorkBeside(otherMsOf: (turn: number) => number, turns: number) {
   let [nowMs, count] = [0, 0];
   const pieces: number[] = [];
   const deferred: (() => void)[] = [];
-  const queue = new TurnQueue({
+  const queue = new FairScheduler({
     nowMs: () => nowMs,
     defer: (action) => void deferred.push(action),
     setTimer: () => ({ cancel() {} }),

@@ -22,8 +22,12 @@ async function issue(profile: ChainProfile = {}) {
 
 function accepts(presented: Chain, trusted: Chain, libraryError: string | null = null): boolean {
   return (
-    typeof verifiedChain(presented, libraryError, { trustedCas: trusted, allowsWeak: false }, "client") !==
-    "string"
+    typeof verifiedChain(
+      presented,
+      libraryError,
+      { trustedCaCertificates: trusted, allowsWeak: false },
+      "client",
+    ) !== "string"
   );
 }
 

@@ -5,12 +5,12 @@ import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { issue } from "../../../harness/issued-certificates.ts";
 
 const NAMES: NameService = {
-  async addressesOf(name) {
+  async lookUp(name) {
     if (name === "slow.test") await new Promise(() => {});
     if (!name.startsWith("a.")) throw new Error("no such name");
     return ["10.0.0.9", "10.0.0.1"];
   },
-  namesOf: async (address) => (address === "10.0.0.2" ? ["other.test", "B.peers.test."] : []),
+  reverseLookUp: async (address) => (address === "10.0.0.2" ? ["other.test", "B.peers.test."] : []),
 };
 
 test.each<[hosts: string[], source: string, expected: boolean]>([

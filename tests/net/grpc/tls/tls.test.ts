@@ -242,7 +242,7 @@ test("handshakes that arrive together do not all run in one turn of the event lo
       Bun.sleepSync(6);
       return own.context;
     },
-    trustedCas: own.trustedCas,
+    trustedCaCertificates: own.trustedCaCertificates,
   };
   const { port } = await listen({ credentials: slow as TlsCredentials });
   // On a busy machine, the client's timeout of one second may end a handshake.

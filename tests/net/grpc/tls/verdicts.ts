@@ -3,7 +3,7 @@ import { openTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import type { TlsFiles } from "../../../../src/net/grpc/tls/tls-credentials.ts";
 import { listenTls } from "../../../../src/net/grpc/tls/tls-port.ts";
-import { clientTls, serverTls, type TlsOptions } from "../../../../src/net/tls.ts";
+import { loadClientTls, loadServerTls, type TlsOptions } from "../../../../src/net/tls.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { call, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
 
@@ -16,7 +16,7 @@ export function serveWith(
   needsCertificate: boolean = true,
 ): number {
   const server = new GrpcServer(serverOptions());
-  const tls = serverTls({ ...DEFAULTS, ...options, files }, needsCertificate);
+  const tls = loadServerTls({ ...DEFAULTS, ...options, files }, needsCertificate);
   const listener = listenTls("127.0.0.1", 0, (socket) => server.serve(socket), tls);
   onCleanUp(() => listener.stop(true));
   return listener.port;
@@ -28,7 +28,7 @@ export async function verdictsOn(
   options: Partial<TlsOptions> = {},
 ): Promise<readonly string[]> {
   const verdict = async (isClientJudged: boolean): Promise<string> => {
-    const tls = clientTls({ ...DEFAULTS, ...options, files, trustsAnyServer: isClientJudged });
+    const tls = loadClientTls({ ...DEFAULTS, ...options, files, trustsAnyServer: isClientJudged });
     const client = newClient(serveWith(files, options, isClientJudged), {
       open: (address) => openTls(address, tls),
     });

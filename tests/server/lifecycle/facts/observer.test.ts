@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { IncomingClusterCalls } from "../../../../src/server/lifecycle/facts/callers.ts";
-import { FactCollector } from "../../../../src/server/lifecycle/facts/observer.ts";
+import { StartupFactCollector } from "../../../../src/server/lifecycle/facts/observer.ts";
 import { readLogSummary } from "../../../../src/server/lifecycle/facts/read-local.ts";
 import { EMPTY_SURVEY, type OwnFiles } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { Platform } from "../../../../src/server/lifecycle/model/platform.ts";
@@ -16,7 +16,7 @@ const SILENT_PLATFORM: Platform = {
 async function observing(platform: Platform | null = null) {
   const peers = new ScriptedPeers();
   const options = { ...optionsOf(peers, {}), intent: { ...AUTOMATIC, platform } };
-  const observer = new FactCollector(
+  const observer = new StartupFactCollector(
     options,
     () => peers.server,
     new IncomingClusterCalls(peers.clock, options.dialer.network.resolver),
@@ -86,7 +86,7 @@ test("a silent platform is given up after three seconds", async () => {
 test.each<[Partial<OwnFiles>, boolean]>([
   [{}, true],
   [{ condition: "retired" }, false],
-  [{ phase: "repairing" }, false],
+  [{ startupPhase: "repairing" }, false],
 ])("examined files with %j may vote: %p", async (fields, mayVote) => {
   const peers = new ScriptedPeers();
   const log = await readLogSummary(peers.server, { ...(await createFiles(peers)), ...fields });
@@ -101,10 +101,10 @@ test.each([
     ...SILENT_PLATFORM,
     async read(poll) {
       if (poll !== undefined) throw new RaftKvError("unavailable", "backing off");
-      return { wantedSize: 1, record: null, recoveryOrderText: "" };
+      return { desiredMemberCount: 1, clusterRecord: null, recoveryOrderText: "" };
     },
   });
-  const decision = observer.decide({ ...local, phase });
+  const decision = observer.decide({ ...local, startupPhase: phase });
   await peers.outcomeOf(decision, 10_000);
   expect((await decision).facts.survey?.platformState !== null).toBe(reads);
 });

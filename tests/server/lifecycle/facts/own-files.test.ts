@@ -11,27 +11,27 @@ import {
 } from "../../../../src/server/lifecycle/facts/own-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { readLocalState } from "../../../../src/server/lifecycle/facts/read-local.ts";
-import type { MembershipRecord } from "../../../../src/server/lifecycle/model/facts.ts";
+import type { OwnMembershipRecord } from "../../../../src/server/lifecycle/model/facts.ts";
 import { AUTOMATIC } from "../scripted-member.ts";
 import { voters } from "../steps/scripted-peers.ts";
 
-const REMOVED: MembershipRecord = { clusterId: "a", id: 1, standing: "removed" };
+const REMOVED: OwnMembershipRecord = { clusterId: "a", id: 1, standing: "removed" };
 
-async function ownFiles(place: StateLocation): Promise<MembershipRecord | null> {
+async function ownFiles(place: StateLocation): Promise<OwnMembershipRecord | null> {
   const local = await readLocalState(place, AUTOMATIC);
   return local.kind === "empty"
     ? null
     : { clusterId: local.clusterId, id: local.id, standing: local.standing };
 }
 
-async function withFiles(mark: MembershipRecord, disk = new MemoryDisk()): Promise<StateLocation> {
+async function withFiles(mark: OwnMembershipRecord, disk = new MemoryDisk()): Promise<StateLocation> {
   const place = { fs: disk.mount(), stateDirectory: "/data" };
   await writeMembershipRecord(place, mark);
   await createServerStorage(place.fs, "/data", { clusterId: "a", serverId: 1, members: voters(0, 1, 2) });
   return place;
 }
 
-test.each<[Partial<MembershipRecord>, MembershipRecord["standing"]]>([
+test.each<[Partial<OwnMembershipRecord>, OwnMembershipRecord["standing"]]>([
   [{}, "removed"],
   [{ id: 2 }, "member"],
   [{ clusterId: "b" }, "member"],
@@ -55,7 +55,7 @@ test("after a power loss at any step, the files are whole, in their old place or
   }
 });
 
-test.each<[MembershipRecord["standing"], string, string, string[]]>([
+test.each<[OwnMembershipRecord["standing"], string, string, string[]]>([
   ["removed", "any", "a", []],
   ["removed", "any", "b", ["raftkv-removed-a-1"]],
   ["removed", DIVERGED_MARKER_FILE, "a", ["raftkv-replaced-a-1"]],

@@ -2,26 +2,30 @@ import { expect, test } from "bun:test";
 import { ForcedStartMarker } from "../../../../src/server/lifecycle/facts/force-mark.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import {
-  LISTED_BY_OTHER_CLUSTER_FILE,
+  ADDRESS_CONFLICT_MARKER_FILE,
   DAMAGE_MARKER_FILE,
   DIVERGED_MARKER_FILE,
-  RETIRED_MARKER_FILE,
+  EARLIER_INCARNATION_MARKER_FILE,
 } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { findServerIdInDirectory } from "../../../../src/server/lifecycle/facts/read-local.ts";
-import type { ManualIntent } from "../../../../src/server/lifecycle/model/intent.ts";
+import type { ManualMembershipIntent } from "../../../../src/server/lifecycle/model/intent.ts";
 import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
 const start = startsWithoutServing();
 
-test.each<[string, Partial<ManualIntent>, string[]]>([
-  ["intact", {}, [LISTED_BY_OTHER_CLUSTER_FILE]],
-  ["intact", { rejoinsIfListed: true }, []],
+test.each<[string, Partial<ManualMembershipIntent>, string[]]>([
+  ["intact", {}, [ADDRESS_CONFLICT_MARKER_FILE]],
+  ["intact", { rejoinsIfListedByCluster: true }, []],
   ["damaged", {}, [DAMAGE_MARKER_FILE]],
-  ["retired", {}, [DAMAGE_MARKER_FILE, RETIRED_MARKER_FILE]],
-  ["remove --auto-rejoin", { rejoinsIfListed: true }, [RETIRED_MARKER_FILE, LISTED_BY_OTHER_CLUSTER_FILE]],
-  ["history", {}, [RETIRED_MARKER_FILE, DIVERGED_MARKER_FILE]],
+  ["retired", {}, [DAMAGE_MARKER_FILE, EARLIER_INCARNATION_MARKER_FILE]],
+  [
+    "remove --auto-rejoin",
+    { rejoinsIfListedByCluster: true },
+    [EARLIER_INCARNATION_MARKER_FILE, ADDRESS_CONFLICT_MARKER_FILE],
+  ],
+  ["history", {}, [EARLIER_INCARNATION_MARKER_FILE, DIVERGED_MARKER_FILE]],
   ["--bootstrap", { id: 1 }, []],
   ["intact", { forceNewCluster: { revisionBump: 0 } }, [DIVERGED_MARKER_FILE]],
 ])("a start finds %p with the intent %j and the marks %j", async (found, intent, marks) => {
@@ -37,11 +41,11 @@ test.each<[string, Partial<ManualIntent>, string[]]>([
     );
   };
   expect(await outcome()).toContain(found);
-  await new ForcedStartMarker(fs, "/state", 0).set();
+  await new ForcedStartMarker(fs, "/state", 0).write();
   expect(await outcome()).toContain(intent.forceNewCluster ? "history" : found);
 });
 
-test.each<ManualIntent["creationMethod"]>([
+test.each<ManualMembershipIntent["creationMethod"]>([
   BOOTSTRAP,
   { kind: "join", id: 0, contacts: CONTACTS },
   { kind: "rejoin", id: 0, clusterId: "c", members: IDENTITY.members },
@@ -53,7 +57,7 @@ test.each<ManualIntent["creationMethod"]>([
     await createServerStorage(fs, "/state", IDENTITY);
     const before = await fs.readFile(files.stateFile);
     expect(
-      await peers.outcomeOf(start(peers, { creationMethod: creation, rejoinsIfListed: true })),
+      await peers.outcomeOf(start(peers, { creationMethod: creation, rejoinsIfListedByCluster: true })),
     ).toMatchObject(IDENTITY);
     expect([await fs.readFile(files.stateFile), peers.requestsOf("Status")]).toEqual([before, []]);
   },

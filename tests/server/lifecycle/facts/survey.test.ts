@@ -3,12 +3,12 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import {
-  FORCE_ANNOUNCEMENT_FILE,
+  FORCED_START_ANNOUNCEMENT_FILE,
   type SurveyQuery,
   REPLICA_STATE_FILE,
   surveyPeers,
 } from "../../../../src/server/lifecycle/facts/survey.ts";
-import { minimalReplicaState } from "../../../../src/server/lifecycle/model/facts.ts";
+import { replicaStateFromLogEnd } from "../../../../src/server/lifecycle/model/facts.ts";
 import { refuseAsStarting } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
@@ -59,14 +59,19 @@ test.each<[Record<string, object>, RaftKvError["code"], SurveyQuery["detailLevel
   [{}, "unavailable", "logs", { kind: "starting", hasFiles: false }],
   [{}, "permissionDenied", "logs", { kind: "starting", hasFiles: true }],
   [
-    { [REPLICA_STATE_FILE]: minimalReplicaState("c", LAST) },
+    { [REPLICA_STATE_FILE]: replicaStateFromLogEnd("c", LAST) },
     "unavailable",
     "logs",
     { kind: "holder", last: LAST },
   ],
-  [{ [REPLICA_STATE_FILE]: minimalReplicaState("c", LAST) }, "unavailable", "status", { kind: "starting" }],
   [
-    { [FORCE_ANNOUNCEMENT_FILE]: { id: 2, last: LAST, state: "asking" } },
+    { [REPLICA_STATE_FILE]: replicaStateFromLogEnd("c", LAST) },
+    "unavailable",
+    "status",
+    { kind: "starting" },
+  ],
+  [
+    { [FORCED_START_ANNOUNCEMENT_FILE]: { id: 2, last: LAST, state: "asking" } },
     "unavailable",
     "patiently",
     { id: 2, last: LAST, forceState: "asking" },

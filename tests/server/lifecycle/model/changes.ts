@@ -1,6 +1,6 @@
 /** A row of a table test lists the changes that lead from a first start of m0 to its facts. */
 import {
-  type Facts,
+  type StartupFacts,
   type ReplicaState,
   EMPTY_SURVEY,
   NO_REMEMBERED_FACTS,
@@ -10,11 +10,11 @@ import {
   type SurveyedPeer,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
-  type AutomaticIntent,
+  type AutoJoinIntent,
   type Intent,
-  type ManualIntent,
+  type ManualMembershipIntent,
   EXISTING_FILES_ONLY_INTENT,
-  asAutomaticIntent,
+  asAutoJoinIntent,
 } from "../../../../src/server/lifecycle/model/intent.ts";
 import type {
   PlatformClusterRecord,
@@ -22,14 +22,14 @@ import type {
 } from "../../../../src/server/lifecycle/model/platform.ts";
 import { FILES, NO_FILES, PLATFORM, addressOf, automatic, found, holder, peerName } from "./examples.ts";
 
-export type Change = (facts: Facts) => Partial<Facts>;
+export type Change = (facts: StartupFacts) => Partial<StartupFacts>;
 
-export const VIEW: PlatformState = { wantedSize: 3, record: null, recoveryOrderText: "" };
+export const VIEW: PlatformState = { desiredMemberCount: 3, clusterRecord: null, recoveryOrderText: "" };
 export const MANUAL = firstStart({ ...EXISTING_FILES_ONLY_INTENT, ownAddresses: [addressOf(0)] }, null);
 export const AUTOMATIC = firstStart(automatic(0, null, ""), null);
 export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
 
-function firstStart(intent: Intent, platformView: PlatformState | null): Facts {
+function firstStart(intent: Intent, platformView: PlatformState | null): StartupFacts {
   const survey = {
     ...EMPTY_SURVEY,
     platformState: platformView,
@@ -46,7 +46,7 @@ function firstStart(intent: Intent, platformView: PlatformState | null): Facts {
   };
 }
 
-export function changed(facts: Facts, changes: readonly Change[]): Facts {
+export function changed(facts: StartupFacts, changes: readonly Change[]): StartupFacts {
   const result = { ...facts };
   for (const change of changes) Object.assign(result, change(result));
   return result;
@@ -56,11 +56,11 @@ export function all(...changes: readonly Change[]): Change {
   return (facts) => changed(facts, changes);
 }
 
-export function set(more: Partial<Facts>): Change {
+export function set(more: Partial<StartupFacts>): Change {
   return () => more;
 }
 
-export function flags(more: Partial<ManualIntent> | Partial<AutomaticIntent>): Change {
+export function flags(more: Partial<ManualMembershipIntent> | Partial<AutoJoinIntent>): Change {
   return ({ intent }) => ({ intent: { ...intent, ...more } as Intent });
 }
 
@@ -74,7 +74,7 @@ export function log(more: Partial<ReplicaState> = {}): Change {
 }
 
 export function serving(more: Partial<ReplicaState> = {}): Change {
-  return all(log(more), files({ phase: "serving" }));
+  return all(log(more), files({ startupPhase: "serving" }));
 }
 
 export function recalls(more: Partial<RememberedFacts>): Change {
@@ -96,16 +96,16 @@ function view(more: Partial<PlatformState>): Change {
 
 export function size(wantedSize: number): Change {
   return all(
-    view({ wantedSize }),
+    view({ desiredMemberCount: wantedSize }),
     surveyed({ desiredMembers: Array.from({ length: wantedSize }, (_, id) => peerName(id)) }),
   );
 }
 
 export function record(clusterId: string, more: Partial<PlatformClusterRecord> = {}): Change {
-  return view({ record: { clusterId, replaced: [], version: "1", ...more } });
+  return view({ clusterRecord: { clusterId, replaced: [], version: "1", ...more } });
 }
 
 export function order(text: string): Change {
   return (facts) =>
-    (asAutomaticIntent(facts.intent).platform === null ? flags : view)({ recoveryOrderText: text })(facts);
+    (asAutoJoinIntent(facts.intent).platform === null ? flags : view)({ recoveryOrderText: text })(facts);
 }

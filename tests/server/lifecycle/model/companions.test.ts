@@ -2,8 +2,8 @@
 import { expect, test } from "bun:test";
 import {
   addressesToSurvey,
-  rememberSurvey,
-  rememberMembershipNotice,
+  factsAfterSurvey,
+  factsAfterClaimRpc,
 } from "../../../../src/server/lifecycle/model/contacts.ts";
 import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
 import {
@@ -13,16 +13,16 @@ import {
   type RememberedFacts,
   type SurveyedPeer,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { asAutomaticIntent } from "../../../../src/server/lifecycle/model/intent.ts";
+import { asAutoJoinIntent } from "../../../../src/server/lifecycle/model/intent.ts";
 import { formatRecoveryOrder, parseRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import {
-  UNKNOWN_PEER_STATE,
+  STATE_REPORTED_IF_FILES_UNKNOWN,
   isFromOtherInstallation,
-  peerStateWhileWaiting,
+  stateToReportWhileWaiting,
 } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import {
   addressForMemberName,
-  memberNameInOrders,
+  memberNameInRecoveryOrders,
   peerNamed,
 } from "../../../../src/server/lifecycle/model/platform.ts";
 import {
@@ -87,7 +87,7 @@ test.each<[string, number[], Change[]]>([
   [
     "the contacts of files that were put away",
     [1, 2, 3, 4, 9],
-    [set({ local: { ...NO_FILES, previousCluster: AT_M9 } })],
+    [set({ local: { ...NO_FILES, clusterOfSetAsideFiles: AT_M9 } })],
   ],
   ["the contacts of its files", [1, 2, 3, 4, 9], [files({ contacts: ["m9:1"] })]],
   [
@@ -98,7 +98,7 @@ test.each<[string, number[], Change[]]>([
 ])("a member asks %s", (_, expected, changes) => {
   const { intent, local, survey, rememberedFacts } = changed(AUTOMATIC, changes);
   const contacts = addressesToSurvey(
-    asAutomaticIntent(intent),
+    asAutoJoinIntent(intent),
     local.kind === "etcd" ? NO_FILES : local,
     survey ?? EMPTY_SURVEY,
     rememberedFacts,
@@ -117,7 +117,7 @@ test.each<[string, SurveyedPeer[], RememberedFacts["lastSeenCluster"]]>([
   ["the last cluster", [holder(1, { clusterId: "b" })], { clusterId: "b", addresses: ["m1:1"] }],
 ])("a member recalls %s", (_, answers, cluster) => {
   const before = { ...NO_REMEMBERED_FACTS, lastSeenCluster: AT_M9, platformState: VIEW };
-  expect(rememberSurvey(before, { ...EMPTY_SURVEY, peers: answers })).toEqual({
+  expect(factsAfterSurvey(before, { ...EMPTY_SURVEY, peers: answers })).toEqual({
     ...before,
     lastSeenCluster: cluster,
   });
@@ -125,7 +125,7 @@ test.each<[string, SurveyedPeer[], RememberedFacts["lastSeenCluster"]]>([
 
 test("a member recalls a claim", () => {
   expect(
-    rememberMembershipNotice(NO_REMEMBERED_FACTS, { clusterId: "a", id: 0, members: voters(0, 9) }),
+    factsAfterClaimRpc(NO_REMEMBERED_FACTS, { clusterId: "a", id: 0, members: voters(0, 9) }),
   ).toMatchObject({
     lastSeenCluster: AT_M9,
     ownAddressInOtherCluster: "m0:1",
@@ -133,10 +133,10 @@ test("a member recalls a claim", () => {
 });
 
 test.each<[string, WaitReason, Change[], Partial<PeerState>]>([
-  ["files of etcd", "noLeader", [set({ local: { kind: "etcd" } })], UNKNOWN_PEER_STATE],
+  ["files of etcd", "noLeader", [set({ local: { kind: "etcd" } })], STATE_REPORTED_IF_FILES_UNKNOWN],
   ["a manual intent", "listening", [set(MANUAL)], { kind: "empty" }],
   ["a manual intent", "called", [set(MANUAL)], { kind: "empty" }],
-  ["a manual intent", "searching", [set(MANUAL)], UNKNOWN_PEER_STATE],
+  ["a manual intent", "searching", [set(MANUAL)], STATE_REPORTED_IF_FILES_UNKNOWN],
   ["no files", "noLeader", [], { kind: "empty" }],
   ["foreign files", "otherCluster", [log()], { kind: "stopped" }],
   ["an unreadable log", "cannotRun", [files({ logSummary: "unreadable" })], { kind: "stopped" }],
@@ -166,22 +166,28 @@ test.each<[string, WaitReason, Change[], Partial<PeerState>]>([
     { mayVote: false, needsForce: true, members: [] },
   ],
 ])("the answer of a member with %s, which waits (%s)", (_, obstacle, changes, expected) => {
-  expect(peerStateWhileWaiting(changed(ON_PLATFORM, changes), waitStep(obstacle))).toMatchObject(expected);
+  expect(stateToReportWhileWaiting(changed(ON_PLATFORM, changes), waitStep(obstacle))).toMatchObject(
+    expected,
+  );
 });
 
 test.each<[string, Change[], Partial<RecoveryAdvice>]>([
-  ["no order", [serving()], { whyOrderIsIgnored: "", isMajorityUnreachable: false }],
+  ["no order", [serving()], { whyRecoveryOrderIsIgnored: "", isMajorityUnreachable: false }],
   ["a silent majority", [serving(), peers()], { isMajorityUnreachable: true }],
-  ["a mistyped order", [serving(), order("x")], { whyOrderIsIgnored: expect.stringContaining("it must be") }],
+  [
+    "a mistyped order",
+    [serving(), order("x")],
+    { whyRecoveryOrderIsIgnored: expect.stringContaining("it must be") },
+  ],
   [
     "a past order",
     [serving({ leaderId: 0 }), order("z:empty")],
-    { whyOrderIsIgnored: "the cluster is a now. Remove it", isMajorityUnreachable: false },
+    { whyRecoveryOrderIsIgnored: "the cluster is a now. Remove it", isMajorityUnreachable: false },
   ],
   [
     "an order without a cluster",
     [set(ON_PLATFORM), order("z:restore")],
-    { whyOrderIsIgnored: "no cluster is recorded" },
+    { whyRecoveryOrderIsIgnored: "no cluster is recorded" },
   ],
 ])("the advice for %s", (_, changes, advice) => {
   expect(decide(changed(AUTOMATIC, changes))).toMatchObject({ advice });
@@ -219,7 +225,7 @@ test.each([
 ])("an order names %s as %s", (address, name) => {
   const intent = automatic(0, null, "");
   const wanted = [{ name: "first", address: "east:1", url: "" }];
-  expect(memberNameInOrders(intent, wanted, address)).toBe(name);
+  expect(memberNameInRecoveryOrders(intent, wanted, address)).toBe(name);
   expect(addressForMemberName(intent, wanted, name)).toBe(address);
   expect(addressForMemberName(intent, wanted, "unknown")).toBeNull();
   expect(peerNamed(intent.peers, "x1")).toBeNull();

@@ -28,9 +28,9 @@ table("manual", MANUAL, [
   ["files of etcd", "convert", [set({ local: { kind: "etcd" } })]],
   ["a restart", "serve", [files(), UNASKED]],
   ["a force", "force", [files(), FORCE]],
-  ["a forgotten force", "serve", [files({ previousForceOutcome: "done" }), FORCE]],
-  ["a refused force", "refuse forceRefused", [files({ previousForceOutcome: "refused" }), FORCE]],
-  ["a refused force whose flag is removed", "serve", [files({ previousForceOutcome: "refused" })]],
+  ["a forgotten force", "serve", [files({ lastForceNewClusterOutcome: "done" }), FORCE]],
+  ["a refused force", "refuse forceRefused", [files({ lastForceNewClusterOutcome: "refused" }), FORCE]],
+  ["a refused force whose flag is removed", "serve", [files({ lastForceNewClusterOutcome: "refused" })]],
   ["a successor", "fence replaced", [serving(), peers(leader(1, SUCCESSOR))]],
   ["an unrelated cluster", "serve", [serving(ALONE), peers(leader(1, OTHER))]],
   ["forked files", "refuse forked", [files({ condition: "forked" })]],
@@ -107,12 +107,12 @@ table("manual", MANUAL, [
   ["a lost disk and no answer", "refuse notListed", [LOST, set({ startupWaitedMs: 10_000 })]],
 ]);
 
-table("P19: rejoins if listed", changed(MANUAL, [FOUNDER, flags({ rejoinsIfListed: true })]), [
+table("P19: rejoins if listed", changed(MANUAL, [FOUNDER, flags({ rejoinsIfListedByCluster: true })]), [
   ["no files, at first", "survey", [UNASKED]],
   ["a first start", "bootstrap", [EARLY]],
   ["a single member, at first", "wait listening", [SINGLE, EARLY]],
   ["a single member", "bootstrap", [SINGLE, set({ startupWaitedMs: 3000 })]],
-  ["a caller", "wait called", [recalls({ raftSenderClusterId: "a" })]],
+  ["a caller", "wait called", [recalls({ idOfClusterThatBlocksBootstrap: "a" })]],
   ["a claimant that is silent", "wait noLeader", [HAS_SEEN]],
   [
     "a claimant that has lost all disks",

@@ -21,7 +21,7 @@ import {
 } from "./decision-table.ts";
 import { found, holder, leader, peerName, voters } from "./examples.ts";
 
-const REPAIRING = files({ phase: "repairing" });
+const REPAIRING = files({ startupPhase: "repairing" });
 const SURVIVES_ALONE = order("a@2:force:m0:m1+m2");
 
 table("B9: advice", AUTOMATIC, [

@@ -1,7 +1,7 @@
 /** What the tests of `decide` share. */
 import { expect, test } from "bun:test";
 import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
-import type { Facts } from "../../../../src/server/lifecycle/model/facts.ts";
+import type { StartupFacts } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
   type Change,
   all,
@@ -18,7 +18,7 @@ import {
 import { NO_FILES, found, leader, peerName, stepText, voters } from "./examples.ts";
 
 /** Declares a test for each row: its name, the expected step, and how its facts differ from `base`. */
-export function table(title: string, base: Facts, rows: [string, string, Change[]][]): void {
+export function table(title: string, base: StartupFacts, rows: [string, string, Change[]][]): void {
   test.each(rows)(`${title}: %s: %s`, (_, expected, changes) => {
     expect(stepText(decide(changed(base, changes)))).toBe(expected);
   });
@@ -39,7 +39,9 @@ export const UNASKED = set({ survey: null });
 export const EARLY = set({ startupWaitedMs: 0, leaderlessMs: 0 });
 export const AS_M1 = all(flags({ self: peerName(1) }), peers(found("empty", 0), EMPTY_2));
 export const HAS_SEEN = recalls({ lastSeenCluster: { clusterId: "a", addresses: ["m1:1", "m7:1"] } });
-export const HAD_FILES = set({ local: { ...NO_FILES, previousCluster: { clusterId: "a", addresses: [] } } });
+export const HAD_FILES = set({
+  local: { ...NO_FILES, clusterOfSetAsideFiles: { clusterId: "a", addresses: [] } },
+});
 export const CLAIMED = recalls({ ownAddressInOtherCluster: "m0:1" });
 export const YIELDS = all(serving(ALONE), files({ yieldsToClaims: true }));
 export const FORCED = all(serving({ ...ALONE, leaderId: 0 }), files({ formerClusters: ["z"] }));

@@ -5,18 +5,18 @@ import {
   type NoFiles,
   type OwnFiles,
   type SurveyedPeer,
-  minimalReplicaState,
+  replicaStateFromLogEnd,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
-  type AutomaticIntent,
+  type AutoJoinIntent,
   type BootstrapStep,
-  EMPTY_ORIGIN,
+  NO_CLUSTER_TOKEN_OR_BACKUP,
 } from "../../../../src/server/lifecycle/model/intent.ts";
 import { formatRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import type { NamedPeer, Platform } from "../../../../src/server/lifecycle/model/platform.ts";
-import type { Remedy, Step } from "../../../../src/server/lifecycle/model/step.ts";
+import type { Remedy, StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
 
-export const NO_FILES: NoFiles = { kind: "empty", previousCluster: null, refusedOrder: "" };
+export const NO_FILES: NoFiles = { kind: "empty", clusterOfSetAsideFiles: null, refusedOrder: "" };
 export const FILES: OwnFiles = {
   kind: "files",
   clusterId: "a",
@@ -24,12 +24,12 @@ export const FILES: OwnFiles = {
   standing: "member",
   refusedOrder: "",
   condition: "intact",
-  previousForceOutcome: "none",
+  lastForceNewClusterOutcome: "none",
   savedMemberAddresses: [],
   formerClusters: [],
   yieldsToClaims: false,
   logSummary: "unread",
-  phase: "closed",
+  startupPhase: "closed",
 };
 export const PLATFORM: Platform = { read: neverCalled, compareAndSwapRecord: neverCalled };
 
@@ -57,7 +57,7 @@ export function voters(...ids: readonly number[]): Configuration {
 }
 
 export function holder(id: number, more: Partial<ReplicaState> = {}): SurveyedPeer & ReplicaState {
-  const bare = minimalReplicaState("a", more.last ?? { index: 10, term: 2 });
+  const bare = replicaStateFromLogEnd("a", more.last ?? { index: 10, term: 2 });
   return { ...bare, id, address: addressOf(id), mayVote: true, members: voters(0, 1, 2), ...more };
 }
 
@@ -70,7 +70,7 @@ export function found(kind: Exclude<SurveyedPeer["kind"], "holder">, id: number)
   return kind === "starting" ? { kind, address, hasFiles: true } : { kind, address };
 }
 
-export function automatic(id: number, platform: Platform | null, order: string): AutomaticIntent {
+export function automatic(id: number, platform: Platform | null, order: string): AutoJoinIntent {
   const peers = { initialMembers: neverCalled, at: peerName, ordinalOf };
   return {
     kind: "automatic",
@@ -78,19 +78,19 @@ export function automatic(id: number, platform: Platform | null, order: string):
     peers,
     platform,
     recoveryOrderText: order,
-    origin: EMPTY_ORIGIN,
+    origin: NO_CLUSTER_TOKEN_OR_BACKUP,
   };
 }
 
 export function bootstrapOf(id: number, founders: readonly number[]): BootstrapStep {
-  return { kind: "bootstrap", id, members: voters(...founders), flagsThatMustMatch: "flags" };
+  return { kind: "bootstrap", id, members: voters(...founders), flagNamesForMismatchError: "flags" };
 }
 
 /** Returns a step in a few words. The advised remedy follows "->". */
-export function stepText(step: Step): string {
+export function stepText(step: StartupStep): string {
   switch (step.kind) {
     case "serve":
-      return `serve${step.competingReplica ? ` beside ${step.competingReplica.clusterId}` : ""}${remedyText(step.advice?.remedy)}`;
+      return `serve${step.memberOfCompetingCluster ? ` beside ${step.memberOfCompetingCluster.clusterId}` : ""}${remedyText(step.advice?.remedy)}`;
     case "wait":
       return `wait ${step.waitReason}${remedyText(step.advice?.remedy)}`;
     case "refuse":

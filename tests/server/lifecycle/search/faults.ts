@@ -85,6 +85,6 @@ function* spare(world: World): Generator<Transition> {
   const next = { ...world, machines: [...world.machines, newMachine(id, "added")] };
   yield [
     `the spare m${id} is installed`,
-    world.outside.view === null ? next : withView(next, { wantedSize: id + 1 }),
+    world.outside.view === null ? next : withView(next, { desiredMemberCount: id + 1 }),
   ];
 }

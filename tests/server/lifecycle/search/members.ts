@@ -1,5 +1,5 @@
 /** Lets the members take their steps, and checks each against the rules. */
-import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
+import type { StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
 import { settled } from "./raft.ts";
 import { stepText } from "../model/examples.ts";
 import { type Decision, LONG_MS, WAITS_MS, decisionOf } from "./observer.ts";
@@ -8,7 +8,7 @@ import { takeStep } from "./steps.ts";
 import { type Transition, type World, machineOf, spend, stopped } from "./world.ts";
 
 /** After these steps, the member takes its next one at once. Any event between the two costs a fault, as a crash. */
-const CONTINUED: ReadonlySet<Step["kind"]> = new Set(["giveUp", "putAway", "apply", "join", "rejoin"]);
+const CONTINUED: ReadonlySet<StartupStep["kind"]> = new Set(["giveUp", "putAway", "apply", "join", "rejoin"]);
 
 /** Yields all that member `id` can do next. A member that is down starts. */
 export function* stepsOf(

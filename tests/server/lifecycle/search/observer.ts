@@ -3,11 +3,11 @@ import type { Configuration } from "../../../../src/engine/raft/configuration.ts
 import { hasNoMemberAt } from "../../../../src/net/target-cluster.ts";
 import {
   addressesToSurvey,
-  rememberSurvey,
-  rememberMembershipNotice,
+  factsAfterSurvey,
+  factsAfterClaimRpc,
 } from "../../../../src/server/lifecycle/model/contacts.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type ReplicaState,
   NO_REMEMBERED_FACTS,
   type NoFiles,
@@ -16,7 +16,7 @@ import {
   type RememberedFacts,
   type PeerSurvey,
   type SurveyedPeer,
-  minimalReplicaState,
+  replicaStateFromLogEnd,
   peersWithData,
   isLeading,
   isOnlyVoter,
@@ -28,11 +28,11 @@ import {
   prefersExistingCluster,
 } from "../../../../src/server/lifecycle/model/intent.ts";
 import {
-  UNKNOWN_PEER_STATE,
-  peerStateWhileWaiting,
+  STATE_REPORTED_IF_FILES_UNKNOWN,
+  stateToReportWhileWaiting,
 } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
-import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
-import { LEADERLESS_THRESHOLD_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
+import type { StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
+import { CONSIDERED_LEADERLESS_AFTER_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
 import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/examples.ts";
 import { leaderIdOf, lists, mayVote, termOf } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
@@ -41,13 +41,13 @@ import { type Files, type Machine, type World, idsOf, machineOf, reaches } from 
 
 export const LONG_MS = 60_000;
 /** States have no clocks. At each step, a member may have waited for any of these times. */
-export const WAITS_MS = [LONG_MS, LEADERLESS_THRESHOLD_MS, 0];
+export const WAITS_MS = [LONG_MS, CONSIDERED_LEADERLESS_AFTER_MS, 0];
 
 const SILENT: PeerState = { kind: "silent" };
 
 /** A step, and what its effect and the rules need of the facts. To keep all facts would take most of the memory. */
 export interface Decision {
-  readonly step: Step;
+  readonly step: StartupStep;
   readonly waitedMs: number;
   readonly heedsClaims: boolean;
   /** What the member answers and recalls, if it waits or the step fails. */
@@ -126,11 +126,11 @@ function recalledBy({ process }: Machine): RememberedFacts {
   return "recalled" in process ? process.recalled : NO_REMEMBERED_FACTS;
 }
 
-function decisionFrom(step: Step, facts: Facts): Decision {
+function decisionFrom(step: StartupStep, facts: StartupFacts): Decision {
   const { intent, local, survey, startupWaitedMs } = facts;
   const holders = peersWithData(survey?.peers ?? []);
   const replaced = [
-    survey?.platformState?.record?.replaced ?? [],
+    survey?.platformState?.clusterRecord?.replaced ?? [],
     ...holders.map(({ formerClusters }) => formerClusters),
   ];
   const serves = step.kind === "serve";
@@ -138,7 +138,7 @@ function decisionFrom(step: Step, facts: Facts): Decision {
     step: "advice" in step && step.advice ? { ...step, advice: { ...step.advice, members: [] } } : step,
     waitedMs: startupWaitedMs,
     heedsClaims: prefersExistingCluster(intent),
-    answer: serves ? SILENT : shared(peerStateWhileWaiting(facts, step.kind === "wait" ? step : null)),
+    answer: serves ? SILENT : shared(stateToReportWhileWaiting(facts, step.kind === "wait" ? step : null)),
     recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.rememberedFacts),
     contacts: step.kind === "giveUp" ? holders.map(({ address }) => address) : NOBODY,
     seesReplacement: local.kind === "files" && replaced.some((ids) => ids.includes(local.clusterId)),
@@ -151,12 +151,12 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
   let recalled = recalledBy(own);
   const [claimant] =
     waitedMs > 0 && own.disk.files === null && prefersExistingCluster(intent) ? callersOf(world, own.id) : [];
-  if (claimant) recalled = rememberMembershipNotice(recalled, { ...holderOf(claimant, null), id: own.id });
+  if (claimant) recalled = factsAfterClaimRpc(recalled, { ...holderOf(claimant, null), id: own.id });
   let local = localOf(own, knowsLog(own));
   let asks = process.kind === "serving";
   for (;;) {
     const survey = asks ? surveyOf(world, own.id, intent, local, recalled) : null;
-    if (survey !== null && intent.kind === "automatic") recalled = rememberSurvey(recalled, survey);
+    if (survey !== null && intent.kind === "automatic") recalled = factsAfterSurvey(recalled, survey);
     const facts = {
       intent,
       local,
@@ -170,7 +170,7 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
       step.kind === "serve" && intent.kind === "automatic" && own.disk.files?.voters.join() === `${own.id}`;
     if (step.kind === "survey") asks = true;
     else if (step.kind === "examine") local = localOf(own, true);
-    else if (opensAlone && local.kind === "files" && local.phase === "closed")
+    else if (opensAlone && local.kind === "files" && local.startupPhase === "closed")
       local = localOf(own, true, "opened");
     // A force that has been announced goes on whatever the step is, and may fail.
     else if (process.kind === "forcing")
@@ -196,7 +196,7 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
     ownAddresses: [addressOf(id)],
     creationMethod:
       flags.creation === "bootstrap" ? bootstrapOf(id, scenario.founders) : { kind: flags.creation },
-    rejoinsIfListed: scenario.intent === "rejoinsIfListed",
+    rejoinsIfListedByCluster: scenario.intent === "rejoinsIfListed",
     forceNewCluster: flags.force ? { revisionBump: 0 } : null,
   };
 }
@@ -204,18 +204,18 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
 const localOf = memoized(
   (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFiles => {
     const { files, earlier, refusedOrder, lastForce } = own.disk;
-    if (files === null) return { kind: "empty", previousCluster: earlier, refusedOrder };
+    if (files === null) return { kind: "empty", clusterOfSetAsideFiles: earlier, refusedOrder };
     return {
       ...files.mark,
       kind: "files",
       refusedOrder,
-      previousForceOutcome: lastForce,
+      lastForceNewClusterOutcome: lastForce,
       condition: files.condition,
       savedMemberAddresses: membersOf(files).map(({ address }) => address),
       formerClusters: files.formerClusters,
       yieldsToClaims: false,
       logSummary: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
-      phase: own.process.kind === "serving" ? "serving" : phase,
+      startupPhase: own.process.kind === "serving" ? "serving" : phase,
     };
   },
 );
@@ -227,7 +227,7 @@ function membersOf({ voters, learners }: Files): Configuration {
 export const holderOf = memoized((files: Files, leaderId: number | null): ReplicaState => {
   const { mark, log, learners, configurationIndex, formerClusters } = files;
   return shared({
-    ...minimalReplicaState(mark.clusterId, { index: log.length, term: termOf(log) }),
+    ...replicaStateFromLogEnd(mark.clusterId, { index: log.length, term: termOf(log) }),
     id: mark.id,
     leaderId,
     mayVote: mayVote(files),
@@ -301,9 +301,9 @@ export function ask(
     const machine = world.machines.find((each) => addressOf(each.id) === address);
     const answer = machine === undefined ? SILENT : answerOf(world, id, machine);
     if (answer.kind !== "holder")
-      peers.push({ ...(answer.kind === "starting" ? UNKNOWN_PEER_STATE : answer), address });
+      peers.push({ ...(answer.kind === "starting" ? STATE_REPORTED_IF_FILES_UNKNOWN : answer), address });
     else if (asks === "status" && machine?.process.kind !== "serving")
-      peers.push({ ...UNKNOWN_PEER_STATE, address });
+      peers.push({ ...STATE_REPORTED_IF_FILES_UNKNOWN, address });
     else if (hasNoMemberAt(answer, [...known])) peers.push({ kind: "stranger", address });
     else {
       peers.push({ ...answer, address });

@@ -2,33 +2,33 @@
 import { expect } from "bun:test";
 import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
 import {
-  type Facts,
+  type StartupFacts,
   type ReplicaState,
   NO_REMEMBERED_FACTS,
   ownReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { asAutomaticIntent } from "../../../../src/server/lifecycle/model/intent.ts";
-import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
+import { asAutoJoinIntent } from "../../../../src/server/lifecycle/model/intent.ts";
+import type { StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
 import { longTest } from "../../../long-test.ts";
 import { type Scenario, scenarioOf } from "./scenarios.ts";
 import { search } from "./search.ts";
 
-function bootstrapsInSpiteOfOrder(facts: Facts): Step {
+function bootstrapsInSpiteOfOrder(facts: StartupFacts): StartupStep {
   const unordered = decide({
     ...facts,
-    intent: { ...asAutomaticIntent(facts.intent), recoveryOrderText: "" },
+    intent: { ...asAutoJoinIntent(facts.intent), recoveryOrderText: "" },
   });
   return unordered.kind === "bootstrap" ? unordered : decide(facts);
 }
 
-function servesWhenNamedAsLost(facts: Facts): Step {
+function servesWhenNamedAsLost(facts: StartupFacts): StartupStep {
   const step = decide(facts);
   return step.kind === "wait" && step.waitReason === "namedAsLost"
-    ? { kind: "serve", advice: null, competingReplica: null }
+    ? { kind: "serve", advice: null, memberOfCompetingCluster: null }
     : step;
 }
 
-function asksOnlyFirstFive(facts: Facts): Step {
+function asksOnlyFirstFive(facts: StartupFacts): StartupStep {
   const { local, survey } = facts;
   if (local.kind !== "empty" || survey === null) return decide(facts);
   const peers = survey.peers.filter(({ address }) => /^m[0-4]:/.test(address));
@@ -39,7 +39,7 @@ function withoutTerm<T extends ReplicaState>(holder: T): T {
   return { ...holder, last: { index: holder.last.index, term: undefined } };
 }
 
-function ranksWithoutTerms(facts: Facts): Step {
+function ranksWithoutTerms(facts: StartupFacts): StartupStep {
   const { local, survey } = facts;
   const log = ownReplicaState(local);
   return decide({
@@ -52,16 +52,16 @@ function ranksWithoutTerms(facts: Facts): Step {
   });
 }
 
-function forcesAtEachStart(facts: Facts): Step {
+function forcesAtEachStart(facts: StartupFacts): StartupStep {
   const { local } = facts;
   return decide(
-    local.kind === "files" && local.previousForceOutcome === "done"
-      ? { ...facts, local: { ...local, previousForceOutcome: "none" } }
+    local.kind === "files" && local.lastForceNewClusterOutcome === "done"
+      ? { ...facts, local: { ...local, lastForceNewClusterOutcome: "none" } }
       : facts,
   );
 }
 
-function waitsForAllMembers(facts: Facts): Step {
+function waitsForAllMembers(facts: StartupFacts): StartupStep {
   const step = decide(facts);
   const missesOne = facts.survey?.peers.some(({ kind, address }) => kind === "silent" && address === "m0:1");
   return step.kind === "serve" && missesOne ? { kind: "wait", waitReason: "noLeader", advice: null } : step;

@@ -1,7 +1,7 @@
 /** What the operator does. With an automatic intent, it follows what members print. With a manual one, it follows the manual. */
 import { rankSurvivors } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
 import { type RecoveryOrder, formatRecoveryOrder } from "../../../../src/server/lifecycle/model/order.ts";
-import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
+import type { StartupStep } from "../../../../src/server/lifecycle/model/step.ts";
 import { decisionOf, holderOf } from "./observer.ts";
 import { addLearner, leaderIdOf, leadersOf, lists } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
@@ -29,7 +29,7 @@ export interface Command {
   readonly survivor?: number;
 }
 
-export function printedOrder(step: Step): RecoveryOrder | null {
+export function printedOrder(step: StartupStep): RecoveryOrder | null {
   const remedy = "advice" in step ? step.advice?.remedy : null;
   return remedy && "clusterId" in remedy ? remedy : null;
 }
@@ -101,7 +101,7 @@ function printedCommand(world: World, id: number, ids: readonly number[]): Comma
   if (order !== null)
     return {
       transition: ordering(world, ids, formatRecoveryOrder(order)),
-      ...(order.kind === "force" && { survivor: idNamed(order.survivor) }),
+      ...(order.kind === "force" && { survivor: idNamed(order.survivorName) }),
     };
   if (step.kind === "refuse" || (step.kind === "wait" && step.waitReason === "otherCluster"))
     return { transition: [`the operator saves and empties the disk of m${id}`, emptied(world, id)] };
@@ -109,9 +109,10 @@ function printedCommand(world: World, id: number, ids: readonly number[]): Comma
   if (!advice?.remedy) return null;
   const isGiven = ids.every(
     (each) =>
-      (world.outside.view?.recoveryOrderText ?? machineOf(world, each).flags.order) === advice.orderText,
+      (world.outside.view?.recoveryOrderText ?? machineOf(world, each).flags.order) ===
+      advice.recoveryOrderText,
   );
-  if (!isGiven) return { transition: ordering(world, ids, advice.orderText) };
+  if (!isGiven) return { transition: ordering(world, ids, advice.recoveryOrderText) };
   return advice.remedy.kind === "removeOrder" ? { transition: ordering(world, ids, "") } : null;
 }
 

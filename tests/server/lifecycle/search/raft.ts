@@ -192,9 +192,9 @@ function settleLeader(world: World, leader: number): World {
     voters,
     learners: files.learners.filter((id) => !ready.includes(id)),
   });
-  const record = world.outside.view?.record;
+  const record = world.outside.view?.clusterRecord;
   if (record?.clusterId !== files.mark.clusterId || world.outside.withoutApi.includes(leader)) return grown;
-  return withView(grown, { record: { ...record, grownAt: record.grownAt ?? files.log.length + 1 } });
+  return withView(grown, { clusterRecord: { ...record, grownAt: record.grownAt ?? files.log.length + 1 } });
 }
 
 function settleFollower(world: World, id: number): World {

@@ -88,7 +88,7 @@ function nextEvent(world: World, ids: readonly number[], turn: number): Transiti
 
 /** Members without usable files can only advise to start the silent ones, with empty disks if need be. */
 function needsAbsentMachines({ machines, scenario, outside }: World, ids: readonly number[]): boolean {
-  const recorded = outside.view?.record?.clusterId;
+  const recorded = outside.view?.clusterRecord?.clusterId;
   const hasData = machines.some(
     ({ id, disk: { files } }) =>
       ids.includes(id) &&

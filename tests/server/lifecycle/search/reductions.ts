@@ -59,7 +59,7 @@ export function relevantAddresses(
 export function relevantRecall(world: World, recalled: RememberedFacts): RememberedFacts {
   const { scenario, outside, left } = world;
   if (isManual(scenario)) return recalled;
-  const cluster = outside.view?.record ? null : recalled.lastSeenCluster;
+  const cluster = outside.view?.clusterRecord ? null : recalled.lastSeenCluster;
   const view = left.faults > 0 || outside.withoutApi.length > 0 ? recalled.platformState : null;
   return recalling(cluster?.clusterId, cluster && relevantAddresses(world, cluster.addresses), view);
 }

@@ -48,7 +48,7 @@ function isNamedAsLost(world: World, machine: Machine): boolean {
   return (
     order?.kind === "force" &&
     order.clusterId === machine.disk.files?.mark.clusterId &&
-    order.lostMembers.includes(`m${machine.id}`)
+    order.lostMemberNames.includes(`m${machine.id}`)
   );
 }
 
@@ -59,7 +59,7 @@ function checkBeginning(world: World, id: number, { heedsClaims, waitedMs }: Dec
   const evidence = {
     files: machine.disk.files !== null || machine.disk.earlier !== null,
     "an order": order !== null,
-    "a record": Boolean(world.outside.view?.record),
+    "a record": Boolean(world.outside.view?.clusterRecord),
     "a caller": heedsClaims && waitedMs > 0 && callersOf(world, id).length > 0,
   };
   for (const [what, exists] of Object.entries(evidence))
@@ -81,12 +81,15 @@ function checkAdvice(world: World, id: number, { step, waitedMs }: Decision): vo
   const members = world.machines.filter(({ disk }) => disk.files?.mark.clusterId === order.clusterId);
   if (waitedMs < LONG_MS && members.some((each) => leaderIdOf(each) !== null))
     throw new Violation(7, `m${id} advises a force after a short partition, while its cluster serves`);
-  const { log } = filesAt(world, idNamed(order.survivor));
+  const { log } = filesAt(world, idNamed(order.survivorName));
   const better = members.find(
     (each) => answerOf(world, id, each).kind === "holder" && !hasWritesOf(log, filesAt(world, each.id).log),
   );
   if (better)
-    throw new Violation(7, `m${id} advises to force ${order.survivor}, which lacks writes of m${better.id}`);
+    throw new Violation(
+      7,
+      `m${id} advises to force ${order.survivorName}, which lacks writes of m${better.id}`,
+    );
 }
 
 export function checkTransition(before: World, after: World): void {

@@ -1,5 +1,5 @@
 /** Visits all states of a scenario, those with fewer faults first. So no state is visited again with more faults left. */
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { firstPending, withRestarts } from "./at-rest.ts";
 import { faults } from "./faults.ts";
 import { stepsOf } from "./members.ts";
@@ -101,7 +101,12 @@ function firstWorld(scenario: Scenario): World {
   const record = isNew ? null : { clusterId: "a", replaced: [], version: "" };
   const view =
     intent === "platform"
-      ? shared({ wantedSize: members.length, record, recoveryOrderText: "", upgradeCommand: "" })
+      ? shared({
+          desiredMemberCount: members.length,
+          clusterRecord: record,
+          recoveryOrderText: "",
+          upgradeCommand: "",
+        })
       : null;
   const machines = members.map((id) => newMachine(id, "bootstrap"));
   const empty: World = {
@@ -117,5 +122,5 @@ function firstWorld(scenario: Scenario): World {
     withMachine(world, id, { process: { kind: "serving", leaderId: null } }),
   );
   const [election] = elections(started);
-  return defined(election, "a new cluster elects a leader")[1];
+  return requireDefined(election, "a new cluster elects a leader")[1];
 }

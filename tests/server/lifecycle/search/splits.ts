@@ -28,7 +28,7 @@ export function isSplitReported(world: World): boolean {
     const { mark, formerClusters } = filesAt(world, id);
     const known = new Set([mark.clusterId, ...formerClusters]);
     return (
-      (step.kind === "serve" && step.competingReplica !== null) ||
+      (step.kind === "serve" && step.memberOfCompetingCluster !== null) ||
       callersOf(world, id).some((caller) => !known.has(caller.mark.clusterId))
     );
   });

@@ -1,9 +1,9 @@
 /** The effects of the steps, as src/server/lifecycle/act.ts has them. A process that has changed its files ends, and starts again later. */
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import {
-  type MembershipRecord,
+  type OwnMembershipRecord,
   type PeerState,
-  minimalReplicaState,
+  replicaStateFromLogEnd,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import { checkForceNewCluster } from "../../../../src/server/lifecycle/model/force-guard.ts";
 import {
@@ -11,7 +11,7 @@ import {
   type RecoveryOrder,
   formatRecoveryOrder,
 } from "../../../../src/server/lifecycle/model/order.ts";
-import { UNKNOWN_PEER_STATE } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
+import { STATE_REPORTED_IF_FILES_UNKNOWN } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
 import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
 import { relevantAddresses, relevantRecall } from "./reductions.ts";
@@ -84,10 +84,10 @@ export function takeStep(world: World, id: number, decision: Decision): Outcomes
     case "putAway":
       return [putAway(stopped(world, id), id)];
     case "refuseOrder": {
-      const present = world.outside.withoutApi.includes(id) ? null : world.outside.view?.record;
+      const present = world.outside.withoutApi.includes(id) ? null : world.outside.view?.clusterRecord;
       return [
         present
-          ? withView(world, { record: { ...present, refused: step.text } })
+          ? withView(world, { clusterRecord: { ...present, refused: step.text } })
           : withDisk(world, id, { refusedOrder: step.text }),
       ];
     }
@@ -129,7 +129,7 @@ function create(world: World, files: Files): World {
 }
 
 function firstFiles(
-  mark: MembershipRecord,
+  mark: OwnMembershipRecord,
   voters: readonly number[],
   formerClusters: readonly string[],
 ): Files {
@@ -181,7 +181,7 @@ function bootstrap(world: World, id: number): Outcomes {
 
 /** Begins a cluster of the `voters`, of which the members `created` get their files. */
 export function createCluster(world: World, voters: readonly number[], created: readonly number[]): World {
-  const first = defined(voters[0], "a cluster has a voter");
+  const first = requireDefined(voters[0], "a cluster has a voter");
   const { order } = machineOf(world, first).flags;
   const clusterId = nextClusterId(world);
   return atEach(begin(world, first, order === "" ? "unordered" : "ordered"), created, (next, id) =>
@@ -214,7 +214,7 @@ function enter(
 
 function found(world: World, id: number, order: RecoveryOrder | null): Outcomes {
   const replaces = order === null || order.clusterId === NO_CLUSTER_ID ? null : order.clusterId;
-  const mark: MembershipRecord = {
+  const mark: OwnMembershipRecord = {
     clusterId: nextClusterId(world),
     id,
     standing: "pending",
@@ -234,12 +234,19 @@ function found(world: World, id: number, order: RecoveryOrder | null): Outcomes 
 
 function record(world: World, id: number): Outcomes {
   const { clusterId, replaces } = filesAt(world, id).mark;
-  const { record: former, recoveryOrderText } = defined(world.outside.view, "there is a platform");
+  const { clusterRecord: former, recoveryOrderText } = requireDefined(
+    world.outside.view,
+    "there is a platform",
+  );
   const replaced = [...(former?.replaced ?? []), ...(replaces ? [replaces] : [])];
   const swapped =
     former?.clusterId === clusterId
       ? world
-      : noteActed(withView(world, { record: { clusterId, replaced, version: "" } }), id, recoveryOrderText);
+      : noteActed(
+          withView(world, { clusterRecord: { clusterId, replaced, version: "" } }),
+          id,
+          recoveryOrderText,
+        );
   return [withFiles(swapped, id, { mark: { clusterId, id, standing: "member" } }), swapped];
 }
 
@@ -251,8 +258,10 @@ function force(world: World, id: number, decision: Decision): Outcomes {
   const { clusterId, last, members, isBlank } = holderOf(files, null);
   if (isBlank) return [failed(world, id, decision)];
   if (process.kind !== "forcing") {
-    const notice: PeerState = { ...minimalReplicaState(clusterId, last), id, forceState: "asking" };
-    return [answering(world, id, decision, view === null ? notice : UNKNOWN_PEER_STATE, "forcing")];
+    const notice: PeerState = { ...replicaStateFromLogEnd(clusterId, last), id, forceState: "asking" };
+    return [
+      answering(world, id, decision, view === null ? notice : STATE_REPORTED_IF_FILES_UNKNOWN, "forcing"),
+    ];
   }
   const verdict = checkForceNewCluster(
     { clusterId, id, logEnd: last },
@@ -267,7 +276,7 @@ function force(world: World, id: number, decision: Decision): Outcomes {
   if (verdict.kind === "refuse")
     return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, decision)];
   const order = flags.force ? FORCE_FLAG : (view?.recoveryOrderText ?? flags.order);
-  const mark: MembershipRecord = {
+  const mark: OwnMembershipRecord = {
     clusterId: nextClusterId(world),
     id,
     standing: "member",

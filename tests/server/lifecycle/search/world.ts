@@ -1,9 +1,9 @@
 /** One state of the search. It is immutable, and equal parts are the same object, so that states compare cheaply. */
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import type {
   FilesCondition,
   KnownCluster,
-  MembershipRecord,
+  OwnMembershipRecord,
   OwnFiles,
   PeerState,
   RememberedFacts,
@@ -66,13 +66,13 @@ export interface Disk {
   readonly files: Files | null;
   readonly earlier: KnownCluster | null;
   readonly refusedOrder: string;
-  readonly lastForce: OwnFiles["previousForceOutcome"];
+  readonly lastForce: OwnFiles["lastForceNewClusterOutcome"];
   /** The orders that have acted on this disk. Only the rules read this. */
   readonly acted: readonly string[];
 }
 
 export interface Files {
-  readonly mark: MembershipRecord;
+  readonly mark: OwnMembershipRecord;
   readonly formerClusters: readonly string[];
   readonly condition: FilesCondition;
   /** Empty until a member that has joined hears its leader. */
@@ -122,15 +122,15 @@ export function newMachine(id: number, creation: Flags["creation"]): Machine {
 }
 
 export function machineOf({ machines }: World, id: number): Machine {
-  return defined(machines[id - (machines[0]?.id ?? 0)], "the machine exists");
+  return requireDefined(machines[id - (machines[0]?.id ?? 0)], "the machine exists");
 }
 
 export function filesAt(world: World, id: number): Files {
-  return defined(machineOf(world, id).disk.files, "the machine has files");
+  return requireDefined(machineOf(world, id).disk.files, "the machine has files");
 }
 
 export function clusterOf({ clusters }: World, { mark }: Files): Cluster {
-  return defined(
+  return requireDefined(
     clusters.find(({ clusterId }) => clusterId === mark.clusterId),
     "files have a cluster",
   );
@@ -186,7 +186,7 @@ export function withOutside(world: World, change: Partial<Outside>): World {
 
 export function withView(world: World, change: Partial<PlatformState>): World {
   return withOutside(world, {
-    view: shared({ ...defined(world.outside.view, "there is a platform"), ...change }),
+    view: shared({ ...requireDefined(world.outside.view, "there is a platform"), ...change }),
   });
 }
 

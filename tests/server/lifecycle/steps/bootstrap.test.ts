@@ -8,7 +8,7 @@ import {
   absentMembers,
   bootstrap as createServer,
 } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
-import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
@@ -49,13 +49,13 @@ function waitingStatus(): Partial<ServerStatus> {
  * Starts the server with --bootstrap. Returns the id of its cluster, or the error. Afterwards a fake server runs in its
  * place.
  */
-async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Promise<unknown> {
+async function bootstrap(server: MemberSetupContext, ids = [0, 1, 2], stop = NEVER): Promise<unknown> {
   try {
     await createServer(
       server,
       {
         members: membersOf(ids),
-        flagsThatMustMatch: "--peers",
+        flagNamesForMismatchError: "--peers",
       },
       stop,
     );
@@ -67,7 +67,7 @@ async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Prom
   }
 }
 
-async function recover({ fs, id }: NewServer) {
+async function recover({ fs, id }: MemberSetupContext) {
   const { storage, recovered } = await openServerStorage(fs, STATE_DIR, id);
   await storage.close();
   return recovered;

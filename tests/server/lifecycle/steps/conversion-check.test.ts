@@ -31,7 +31,7 @@ async function check(
   spyOn(clocks, "pause").mockImplementation(() => meanwhile(`${path}/member/snap/db`));
   const findings = { refusals: [], warnings: [] };
   const plan = await checkConversion(
-    { fs: new OsFileSystem(), path, logDirectory: null, forcesNewCluster: false, ...flags },
+    { fs: new OsFileSystem(), path, walDirectory: null, forcesNewCluster: false, ...flags },
     findings,
   );
   return { ...plan, ...findings };
@@ -58,7 +58,7 @@ test.each([
 ])(
   "members on several machines (authentication: %p, certificates: %p)",
   async (isAuthEnabled, provesMembers, refusals) => {
-    spyOn(conversion, "requireSoleOrLocalMembers").mockImplementation(refuse);
+    spyOn(conversion, "requireMembersOnOneMachine").mockImplementation(refuse);
     expect(await check({ isAuthEnabled }, { provesMembers })).toMatchObject({ refusals });
   },
 );

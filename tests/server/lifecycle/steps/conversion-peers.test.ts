@@ -5,20 +5,23 @@ import * as secrets from "../../../../src/server/shared-secret.ts";
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { describeError } from "../../../../src/base/errors.ts";
-import { Addresses } from "../../../../src/net/member-addresses.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
   convertedCluster,
   convertedMembers,
-  CONVERTED_LOG_POSITION,
+  LOG_POSITION_AFTER_CONVERSION,
 } from "../../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { askStatus, callMemberOnce } from "../../../../src/net/probe.ts";
-import { convert, requireSoleOrLocalMembers } from "../../../../src/server/lifecycle/steps/conversion.ts";
-import { encodeUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
+import {
+  convertEtcdDirectory,
+  requireMembersOnOneMachine,
+} from "../../../../src/server/lifecycle/steps/conversion.ts";
+import { encodeAuthState } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
 import { capturedLog } from "./captured-log.ts";
@@ -55,18 +58,18 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
     id,
     stateDirectory,
     secretPath: `${directory.path}/secret`,
-    addresses: new Addresses(defaultConfig(), via),
+    addresses: new MemberAddressBook(defaultConfig(), via),
   };
-  peers.setBoth({ clusterId: "", peers: sourceDescription, supportedVersion: MAX_SUPPORTED_VERSION });
+  peers.setBoth({ clusterId: "", peers: sourceDescription, supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION });
   peers.set(1, { id: 1 - id });
-  peers.answers.CheckPeer = () => ({ users: encodeUsers(enabledUsers("first")) });
+  peers.answers.CheckPeer = () => ({ users: encodeAuthState(enabledUsers("first")) });
   const { pause } = clocks;
   spyOn(systemClock, "nowMs").mockImplementation(() => peers.clock.nowMs());
   spyOn(clocks, "pause").mockImplementation((_, ms) => pause(peers.clock, ms));
   let outcome: Promise<string> | null = null;
   /** Resolves to "converted", the error, or "pending" as soon as the others were asked so many times. */
   async function run(polls: number = 40): Promise<string> {
-    outcome ??= convert(server, conversion, peers.stop).then(() => "converted", describeError);
+    outcome ??= convertEtcdDirectory(server, conversion, peers.stop).then(() => "converted", describeError);
     while (Bun.peek.status(outcome) === "pending" && peers.requestsOf("Status").length < polls)
       await peers.pass(10);
     return peers.outcomeOf(outcome);
@@ -88,7 +91,7 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
   };
 }
 
-longTest.each([MAX_SUPPORTED_VERSION, 2])(
+longTest.each([MAX_SUPPORTED_CLUSTER_VERSION, 2])(
   "a member takes the secret and the users of the first voter, and etcd's ids if version %d has them",
   async (supportedVersion) => {
     await using member = await converting("b");
@@ -113,7 +116,10 @@ longTest.each([MAX_SUPPORTED_VERSION, 2])(
 
 longTest("what a conversion drops is logged", async () => {
   await using member = await converting("b");
-  Object.defineProperties(member.etcdDirectory, { isFenced: { value: true }, hasV2Keys: { value: true } });
+  Object.defineProperties(member.etcdDirectory, {
+    areWritesFenced: { value: true },
+    hasV2Keys: { value: true },
+  });
   await member.run();
   expect(member.lines.join()).toMatch(/dropped the fence.*API v2 were not converted/);
 });
@@ -123,7 +129,7 @@ longTest.each(["have converted", "have committed"])(
   async (what) => {
     await using member = await converting("a");
     const { peers, clusterId, server } = member;
-    peers.set(1, { clusterId, commitIndex: CONVERTED_LOG_POSITION.index });
+    peers.set(1, { clusterId, commitIndex: LOG_POSITION_AFTER_CONVERSION.index });
     expect([await member.run(10), fs.exists(server.secretPath)]).toEqual(["pending", true]);
     const asked = [server.authenticator.dialer, server.authenticator.privilegedDialer].map((dialer) =>
       callMemberOnce(dialer, "m0:2380", "CheckPeer", {}, 100),
@@ -134,7 +140,7 @@ longTest.each(["have converted", "have committed"])(
     ]);
     peers.set(
       2,
-      what === "have converted" ? { clusterId } : { commitIndex: CONVERTED_LOG_POSITION.index + 1 },
+      what === "have converted" ? { clusterId } : { commitIndex: LOG_POSITION_AFTER_CONVERSION.index + 1 },
     );
     expect(await member.run()).toBe("converted");
   },
@@ -149,7 +155,7 @@ test.each([
     await using member = await converting(name);
     member.peers.setBoth({
       clusterId: member.clusterId,
-      commitIndex: CONVERTED_LOG_POSITION.index + entries,
+      commitIndex: LOG_POSITION_AFTER_CONVERSION.index + entries,
     });
     expect(await member.run()).toBe("converted");
     expect(await member.recovered()).toMatchObject({ identity: { incarnation: 20 }, snapshot: null });
@@ -189,8 +195,8 @@ test.each([
 });
 
 test("with authentication, only members on several machines need certificates", () => {
-  expect(() => requireSoleOrLocalMembers({ path: "d" }, voters(0))).not.toThrow();
-  expect(() => requireSoleOrLocalMembers({ path: "d" }, voters(0, 1))).toThrow("need certificates");
+  expect(() => requireMembersOnOneMachine({ path: "d" }, voters(0))).not.toThrow();
+  expect(() => requireMembersOnOneMachine({ path: "d" }, voters(0, 1))).toThrow("need certificates");
 });
 
 test("a member with users and a peer on another machine is not converted without certificates", async () => {

@@ -3,21 +3,24 @@ import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { Journal } from "../../../../src/api/journal/journal.ts";
 import { Authenticator } from "../../../../src/auth/identity.ts";
-import { Addresses } from "../../../../src/net/member-addresses.ts";
+import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { convertedMembers } from "../../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import type { RecoveredStorage } from "../../../../src/engine/storage/storage.ts";
-import { PLAIN_DIALER } from "../../../../src/net/dialer.ts";
-import { convert } from "../../../../src/server/lifecycle/steps/conversion.ts";
-import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../../src/net/dialer.ts";
+import { convertEtcdDirectory } from "../../../../src/server/lifecycle/steps/conversion.ts";
+import {
+  whileHoldingPort,
+  type MemberSetupContext,
+} from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexMemberIdOf, longIdsField } from "../../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../../src/sim/checks/state-digest.ts";
-import { OS_SYSTEM } from "../../../../src/server/system.ts";
+import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 import { longTest } from "../../../long-test.ts";
 
 const fs = new OsFileSystem();
@@ -34,7 +37,10 @@ beforeEach(async () => {
 afterEach(() => rm(directory, { recursive: true }));
 
 /** Resolves to the server, when its directory is converted. The recorded peer URLs lead to free ports. */
-async function converted(name: string, stop: AbortSignal = new AbortController().signal): Promise<NewServer> {
+async function converted(
+  name: string,
+  stop: AbortSignal = new AbortController().signal,
+): Promise<MemberSetupContext> {
   const stateDirectory = `${directory}/${name}`;
   const etcd = await openEtcdDirectory(fs, stateDirectory);
   recordedIds[name] = [etcd.clusterId, etcd.memberId];
@@ -46,25 +52,28 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
     stateDirectory,
     secretPath: `${directory}/secret`,
     id,
-    addresses: new Addresses(defaultConfig(), via),
-    system: OS_SYSTEM,
-    authenticator: new Authenticator({ dialer: PLAIN_DIALER, secretPath: `${directory}/secret` }),
+    addresses: new MemberAddressBook(defaultConfig(), via),
+    system: REAL_OPERATING_SYSTEM,
+    authenticator: new Authenticator({
+      dialer: ANONYMOUS_PLAINTEXT_DIALER,
+      secretPath: `${directory}/secret`,
+    }),
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
     journal: new Journal({
-      ...OS_SYSTEM,
+      ...REAL_OPERATING_SYSTEM,
       memberId: id,
       processId: name,
-      log: OS_SYSTEM.createLogger("server"),
+      log: REAL_OPERATING_SYSTEM.createLogger("server"),
     }),
   };
-  await convert(server, { etcdDirectory: etcd, ...members }, stop);
+  await convertEtcdDirectory(server, { etcdDirectory: etcd, ...members }, stop);
   expect(server.journal.events).toMatchObject([{ kind: "converted", member: id }]);
   return server;
 }
 
-async function recoveredBy({ stateDirectory, id }: NewServer): Promise<RecoveredStorage> {
+async function recoveredBy({ stateDirectory, id }: MemberSetupContext): Promise<RecoveredStorage> {
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id);
   await storage.close();
   return recovered;

@@ -1,7 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { formatPeers } from "../../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { loadSavedUsers } from "../../../../src/engine/storage/users-file.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
@@ -10,7 +10,7 @@ import type { BootstrapStep, JoinStep, RejoinStep } from "../../../../src/server
 import { bootstrap } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
 import { join } from "../../../../src/server/lifecycle/steps/joining.ts";
 import { rejoin } from "../../../../src/server/lifecycle/steps/rejoin.ts";
-import { encodeUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
+import { encodeAuthState } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import { capturedLog } from "./captured-log.ts";
 import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 import * as restoring from "../../../../src/server/lifecycle/steps/restoring.ts";
@@ -31,7 +31,7 @@ const JOIN: Creation = { kind: "join", id: 0, contacts: ["m1:2380", "m2:2380"] }
 const WAITING = {
   clusterId: "",
   peers: formatPeers(BOOTSTRAP.members),
-  supportedVersion: MAX_SUPPORTED_VERSION,
+  supportedVersion: MAX_SUPPORTED_CLUSTER_VERSION,
 };
 
 function create(peers: ScriptedPeers, creation: Creation, maxMs: number = 100): Promise<string | void> {
@@ -57,7 +57,7 @@ test.each<[string, Creation, Partial<ServerStatus>, object]>([
   peers.answers.CheckPeer = () => ({
     authEnabled: true,
     refusesCaller: fetchSecret.mock.calls.length === 0,
-    users: encodeUsers(enabledUsers()),
+    users: encodeAuthState(enabledUsers()),
   });
   expect(await create(peers, creation)).toBeUndefined();
   const { recovered } = await openServerStorage(peers.server.fs, "/state", 0);
@@ -73,7 +73,7 @@ const ELSEWHERE = [{ id: 0, address: "m5:2380", voter: true }, ...voters(1, 2)];
 test.each<[string, (peers: ScriptedPeers) => unknown]>([
   ["server 2 does not respond at m2:2380; a majority", (peers) => peers.down(2)],
   ["a majority of the voters must be running", (peers) => peers.down(1, 2)],
-  ["too old for its cluster", (peers) => peers.set(2, { clusterVersion: MAX_SUPPORTED_VERSION + 1 })],
+  ["too old for its cluster", (peers) => peers.set(2, { clusterVersion: MAX_SUPPORTED_CLUSTER_VERSION + 1 })],
   ["it is not a member", (peers) => peers.set(1, { members: voters(1, 2, 3) })],
   ["with 2 voters", (peers) => peers.set(1, { members: voters(0, 1) })],
   ["is a duplicate", (peers) => [peers.setBoth({ members: ELSEWHERE }), peers.set(5, { id: 0 })]],
@@ -137,7 +137,7 @@ test("a joining server follows the contact with the latest term", async () => {
 
 test("a first member names the absent ones in its status, and every five seconds in its log", async () => {
   const peers = new ScriptedPeers();
-  const createSecret = spyOn(peers.server.system.secretFile, "create");
+  const createSecret = spyOn(peers.server.system.secretFileOperations, "create");
   peers.set(1, WAITING);
   peers.down(2);
   expect(await create(peers, BOOTSTRAP, 6000)).toBe("pending");
@@ -154,7 +154,7 @@ test("a first member names the absent ones in its status, and every five seconds
   peers.set(2, WAITING);
   await peers.pass(100);
   expect(peers.requestsOf("Bootstrap")).toMatchObject([
-    { firstVersion: MAX_SUPPORTED_VERSION },
+    { firstVersion: MAX_SUPPORTED_CLUSTER_VERSION },
     { hasLongIds: true },
   ]);
   expect([createSecret.mock.calls.length, peers.lines.slice(2)]).toEqual([
@@ -235,7 +235,7 @@ test("B2: first members must agree on their token, backup and bump, and then beg
   const peers = new ScriptedPeers();
   peers.setBoth({
     ...WAITING,
-    peers: `${WAITING.peers}, token t, ${backup.stateIdentity}, --bump-revision 100`,
+    peers: `${WAITING.peers}, token t, ${backup.restoredStateId}, --bump-revision 100`,
   });
   expect(
     await create(
@@ -272,7 +272,10 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
   const call = (method: "Claim" | "Bootstrap") =>
     callMemberOnce(peers.server.authenticator.privilegedDialer, "m0:2380", method, request, 100);
   peers.down(1);
-  const created = start(peers, { creationMethod: { ...BOOTSTRAP, id: 1, members }, rejoinsIfListed: true });
+  const created = start(peers, {
+    creationMethod: { ...BOOTSTRAP, id: 1, members },
+    rejoinsIfListedByCluster: true,
+  });
   await peers.pass(10);
   await peers.outcomeOf(call("Claim"), 10);
   expect(await peers.outcomeOf(created, 100)).toBe("pending");

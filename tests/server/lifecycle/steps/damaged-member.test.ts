@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { getEventListeners } from "node:events";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
-import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { localFileChunkReader } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { listSetAsideDirectories } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { logFileName, serverPaths, segmentFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
@@ -9,8 +9,14 @@ import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
-import { findUnadoptedCopy, startFromCopy } from "../../../../src/server/lifecycle/steps/copied-member.ts";
-import { rebuildIfDamaged, replaceRetiredFiles } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import {
+  findUsableStateIfFilesWereCopied,
+  recoverIfFilesWereCopied,
+} from "../../../../src/server/lifecycle/steps/copied-member.ts";
+import {
+  rebuildIfDamaged,
+  replaceFilesOfEarlierIncarnation,
+} from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
 import { append, group, puts, term } from "../../../engine/storage/sample-log.ts";
@@ -29,7 +35,7 @@ async function stopped(members: readonly Member[] = voters(0, 1, 2), options: Pa
   await storage.persist(group(term(2), append(...puts(1, 5, 2))));
   await storage.close();
   const intact = await read(fs, LOG);
-  const copy = localSource(peers.disk.copyDurableState().mount(), files);
+  const copy = localFileChunkReader(peers.disk.copyDurableState().mount(), files);
   return {
     peers,
     server,
@@ -83,7 +89,7 @@ test("P18: retired files wait for a majority, and are then set aside although th
   const { peers, server, fs, supply, recovered } = await stopped();
   supply();
   peers.down(2);
-  const replaced = replaceRetiredFiles(server);
+  const replaced = replaceFilesOfEarlierIncarnation(server);
   expect([await peers.outcomeOf(replaced, 1000), peers.linesWith("are retired").length]).toEqual([
     "pending",
     2,
@@ -261,7 +267,7 @@ async function answerTermPoll(peers: ScriptedPeers): Promise<void> {
     await createServerStorage(fs, "/others", { clusterId: "c", serverId, members: voters(0, 1, 2) });
   peers.setBoth({ lastLogIndex: 5, lastLogTerm: 2 });
   peers.answers.ReadFile = async ({ name, offset }, host) => ({
-    data: await localSource(fs, serverPaths("/others", host))(name, offset),
+    data: await localFileChunkReader(fs, serverPaths("/others", host))(name, offset),
   });
 }
 
@@ -282,8 +288,8 @@ test("P18: a copy of retired files is replaced, although all voters tell where t
   const { peers, server, fs, recovered } = await stopped();
   await answerTermPoll(peers);
   fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
-  expect(await findUnadoptedCopy(server)).not.toBeNull();
-  expect(await peers.outcomeOf(replaceRetiredFiles(server), 1000)).toBeUndefined();
+  expect(await findUsableStateIfFilesWereCopied(server)).not.toBeNull();
+  expect(await peers.outcomeOf(replaceFilesOfEarlierIncarnation(server), 1000)).toBeUndefined();
   expect(await recovered()).toMatchObject(REJOINED);
 });
 
@@ -293,7 +299,7 @@ test.each([true, false])(
     const { peers, server, fs, intact } = await stopped(voters(0));
     if (isShort) await fs.writeFile(LOG, Buffer.from(intact).fill(0, recordStart(intact, 4)));
     fs.metadataOf = () => ({ id: "copy", createdAtMs: 1, modifiedAtMs: 1, statusChangedAtMs: 1 });
-    expect(await peers.outcomeOf(startFromCopy(server), 100)).toBe(true);
+    expect(await peers.outcomeOf(recoverIfFilesWereCopied(server), 100)).toBe(true);
     expect(peers.linesWith("the log of this copy lacks entries")).toHaveLength(isShort ? 1 : 0);
   },
 );

@@ -4,10 +4,10 @@ import type { PeerAddress } from "../../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { RpcServer, type Handlers } from "../../../../src/api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus, WireCode } from "../../../../src/net/wire/wire.ts";
-import { Addresses } from "../../../../src/net/member-addresses.ts";
-import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
+import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { OS_SYSTEM } from "../../../../src/server/system.ts";
+import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 
 export const STATE_DIR = "/state";
 
@@ -90,7 +90,7 @@ function refuse(): Promise<never> {
 }
 
 /** Addresses by a config.ini that has server i at 127.0.0.1, port `basePort` + i. */
-export function addressesFrom(basePort: number, via: readonly PeerAddress[] = []): Addresses {
+export function addressesFrom(basePort: number, via: readonly PeerAddress[] = []): MemberAddressBook {
   const text = `[Global]
 base_address = 127.0.0.1
 [Servers]
@@ -100,11 +100,11 @@ max_workers = 10
 persistent_state_path = raft_state
 active = 0
 `;
-  return new Addresses(parseConfig(text, "config.ini"), via);
+  return new MemberAddressBook(parseConfig(text, "config.ini"), via);
 }
 
 /** A server without files, at the port that config.ini gives it. */
-export function newServer(basePort: number, id: number, fs = new MemoryDisk().mount()): NewServer {
+export function newServer(basePort: number, id: number, fs = new MemoryDisk().mount()): MemberSetupContext {
   const addresses = addressesFrom(basePort);
   // The secret is not kept in `fs`. With a path that exists, none is created.
   return {
@@ -113,7 +113,7 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
     secretPath: "/dev/null",
     id,
     addresses,
-    system: OS_SYSTEM,
+    system: REAL_OPERATING_SYSTEM,
     authenticator: PLAIN_AUTHENTICATOR,
     tls: null,
     hosts: ["127.0.0.1"],

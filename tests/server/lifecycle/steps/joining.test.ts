@@ -4,7 +4,7 @@ import { classifyPutReply } from "../../../../src/leader-proxy/attempt-outcome.t
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import { join as createServer } from "../../../../src/server/lifecycle/steps/joining.ts";
-import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { EtcdApi } from "../../../conformance/any-etcd/etcd-api.ts";
@@ -33,7 +33,7 @@ afterEach(async () => {
 });
 
 /** Joins with the follower as the only contact, unless `ports` names others. Returns "joined" or the error. */
-async function join(server: NewServer, stop = NEVER, ports = [basePort]): Promise<unknown> {
+async function join(server: MemberSetupContext, stop = NEVER, ports = [basePort]): Promise<unknown> {
   const contacts = ports.map((port) => `127.0.0.1:${port}`);
   return createServer(server, contacts, stop).then(
     () => "joined",
@@ -41,7 +41,7 @@ async function join(server: NewServer, stop = NEVER, ports = [basePort]): Promis
   );
 }
 
-async function recover({ fs, id }: NewServer) {
+async function recover({ fs, id }: MemberSetupContext) {
   const { storage, recovered } = await openServerStorage(fs, STATE_DIR, id);
   await storage.close();
   return recovered;

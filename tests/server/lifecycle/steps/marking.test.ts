@@ -2,11 +2,11 @@ import { expect, mock, test } from "bun:test";
 import { setMemberFilesAside } from "../../../../src/server/lifecycle/facts/own-files.ts";
 import { readLocalState } from "../../../../src/server/lifecycle/facts/read-local.ts";
 import {
-  type Facts,
+  type StartupFacts,
   EMPTY_SURVEY,
   NO_REMEMBERED_FACTS,
   type SurveyedPeer,
-  minimalReplicaState,
+  replicaStateFromLogEnd,
   requireOwnFiles,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { PlatformState } from "../../../../src/server/lifecycle/model/platform.ts";
@@ -17,11 +17,11 @@ import { ScriptedPeers } from "./scripted-peers.ts";
 const address = "m1:2380";
 const REFUSE: PersistedDecision = { kind: "refuseOrder", text: "c@3:empty", needsRead: false };
 const ANSWERS: readonly SurveyedPeer[] = [
-  { ...minimalReplicaState("d", { index: 1, term: 1 }), address },
+  { ...replicaStateFromLogEnd("d", { index: 1, term: 1 }), address },
   { kind: "silent", address: "m2:2380" },
 ];
 
-async function factsOf(peers: ScriptedPeers): Promise<Facts> {
+async function factsOf(peers: ScriptedPeers): Promise<StartupFacts> {
   const local = await createFiles(peers, { ...IDENTITY, formerClusters: ["a", "b"] });
   const survey = { ...EMPTY_SURVEY, peers: ANSWERS };
   return {
@@ -66,7 +66,7 @@ test("B7: a member gives way even if its disk takes no mark, but an order is voi
 
 test("B9: on a platform, the record has the refused order", async () => {
   const peers = new ScriptedPeers();
-  const view = { record: { clusterId: "c" } } as PlatformState;
+  const view = { clusterRecord: { clusterId: "c" } } as PlatformState;
   const platform = { read: async () => view, compareAndSwapRecord: mock(async () => true) };
   const facts = {
     ...(await factsOf(peers)),
@@ -74,7 +74,7 @@ test("B9: on a platform, the record has the refused order", async () => {
     survey: { ...EMPTY_SURVEY, platformState: view },
   };
   await persistDecision(peers.server, REFUSE, facts);
-  expect(platform.compareAndSwapRecord).toHaveBeenCalledWith(view.record, {
+  expect(platform.compareAndSwapRecord).toHaveBeenCalledWith(view.clusterRecord, {
     clusterId: "c",
     refused: REFUSE.text,
   });
@@ -90,7 +90,7 @@ test.each([true, false])(
     const earlier = isComplete ? { clusterId: "c", addresses: [address] } : null;
     expect(await readLocalState(peers.server, AUTOMATIC)).toMatchObject({
       kind: "empty",
-      previousCluster: earlier,
+      clusterOfSetAsideFiles: earlier,
     });
   },
 );

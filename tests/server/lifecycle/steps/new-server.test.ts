@@ -2,11 +2,14 @@ import { expect } from "bun:test";
 import { connect } from "node:http2";
 import { PLAIN_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
 import { EMPTY_SITE_ALLOWLIST } from "../../../../src/api/http/other-sites.ts";
-import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import {
+  whileHoldingPort,
+  type MemberSetupContext,
+} from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { failureLine } from "../../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../../net/grpc/serving.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
-import { OS_SYSTEM } from "../../../../src/server/system.ts";
+import { REAL_OPERATING_SYSTEM } from "../../../../src/server/system.ts";
 import { DEFAULT_OPTIONS } from "../../../../src/server/options.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -25,15 +28,15 @@ longTest(
         grantsPeerRightsToMemberCerts: false,
       };
     });
-    const server: Partial<NewServer> = {
-      system: OS_SYSTEM,
+    const server: Partial<MemberSetupContext> = {
+      system: REAL_OPERATING_SYSTEM,
       authenticator: PLAIN_AUTHENTICATOR,
       id: 0,
       hosts,
       port,
       options: { ...DEFAULT_OPTIONS, clientPorts, siteAllowlist: EMPTY_SITE_ALLOWLIST, releaseVersion: "" },
     };
-    await whileHoldingPort(server as NewServer, async () => {
+    await whileHoldingPort(server as MemberSetupContext, async () => {
       for (const each of [port, client, metrics]) {
         const answers = ["livez", "readyz", "health", "metrics"].map((path) =>
           fetch(`http://127.0.0.1:${each}/${path}`),

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import {
-  waitUntilDiscardNeeded,
-  type FullDiskFollower,
+  waitUntilFilesMustBeDiscarded,
+  type FullDiskRecoveryDependencies,
   type OtherVoterStatus,
 } from "../../../../src/server/lifecycle/steps/outgrown-disk.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
@@ -20,23 +20,23 @@ const LEADER: OtherVoterStatus = {
 };
 const OTHER: OtherVoterStatus = { ...LEADER, id: 2, role: "follower" };
 
-function watch(changes: Partial<FullDiskFollower> = {}) {
+function watch(changes: Partial<FullDiskRecoveryDependencies> = {}) {
   const clock = new VirtualClock();
   const seen = { givesUp: false, reasons: [] as string[] };
-  const follower: FullDiskFollower = {
+  const follower: FullDiskRecoveryDependencies = {
     clock,
     diskSpace: { isFull: true, lackedSpaceForSnapshot: false },
     freeBytes: async () => 0,
     startedWithoutData: false,
     appliedIndex: () => 10,
     voterCount: () => 3,
-    freeBytesAfterDiscard: async () => 60 * MIB,
+    bytesFreeIfFilesDiscarded: async () => 60 * MIB,
     askOtherVoters: async () => [LEADER, OTHER],
     verifyLeaderCheckpoint: async () => true,
-    onDiscardBlocked: (reason) => seen.reasons.push(reason),
+    onCannotDiscardFiles: (reason) => seen.reasons.push(reason),
     ...changes,
   };
-  void waitUntilDiscardNeeded(follower, new AbortController().signal).then(
+  void waitUntilFilesMustBeDiscarded(follower, new AbortController().signal).then(
     (givesUp) => (seen.givesUp = givesUp),
   );
   return async (seconds: number): Promise<typeof seen> => {
@@ -45,7 +45,7 @@ function watch(changes: Partial<FullDiskFollower> = {}) {
   };
 }
 
-function among(...others: readonly (OtherVoterStatus | null)[]): Partial<FullDiskFollower> {
+function among(...others: readonly (OtherVoterStatus | null)[]): Partial<FullDiskRecoveryDependencies> {
   return { askOtherVoters: async () => others, voterCount: () => others.length + 1 };
 }
 
@@ -60,8 +60,8 @@ test("I9: a follower gives up its files after 10 s without space for a snapshot"
   expect(await after(3)).toEqual({ givesUp: true, reasons: [] });
 });
 
-test.each<[string, Partial<FullDiskFollower>, string]>([
-  ["the data does not fit", { freeBytesAfterDiscard: async () => 55 * MIB }, "would not fit"],
+test.each<[string, Partial<FullDiskRecoveryDependencies>, string]>([
+  ["the data does not fit", { bytesFreeIfFilesDiscarded: async () => 55 * MIB }, "would not fit"],
   ["there are two voters", among(LEADER), "fewer than three"],
   ["a voter is silent", among(LEADER, null), "running and voting"],
   ["a voter abstains", among(LEADER, { ...OTHER, abstains: true }), "running and voting"],
@@ -80,7 +80,7 @@ test("I9: it keeps them while it applies entries, and when it has caught up", as
   expect((await watch({ appliedIndex: () => 100 })(30)).givesUp).toBe(false);
 });
 
-test.each<[string, Partial<FullDiskFollower>]>([
+test.each<[string, Partial<FullDiskRecoveryDependencies>]>([
   ["nobody leads", among(OTHER, OTHER)],
   ["its writes succeed", { diskSpace: { isFull: false, lackedSpaceForSnapshot: false } }],
   ["it lacks descriptors, not space", { freeBytes: async () => 60 * MIB }],

@@ -3,7 +3,7 @@ import { createServer } from "node:net";
 import { nullIfRaftKvError } from "../../../../src/base/errors.ts";
 import { MIN_VERSION_FOR_INCARNATIONS } from "../../../../src/engine/kv/cluster-version.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
-import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { rejoin } from "../../../../src/server/lifecycle/steps/rejoin.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import {
@@ -37,11 +37,11 @@ afterEach(async () => {
   await Promise.all([zero.close(), two.close()]);
 });
 
-function lostServer(fs = new MemoryDisk().mount()): NewServer {
+function lostServer(fs = new MemoryDisk().mount()): MemberSetupContext {
   return newServer(basePort, 1, fs);
 }
 
-async function recover({ fs }: NewServer) {
+async function recover({ fs }: MemberSetupContext) {
   const { storage, recovered } = await openServerStorage(fs, STATE_DIR, 1);
   await storage.close();
   return recovered;
@@ -49,7 +49,7 @@ async function recover({ fs }: NewServer) {
 
 /** Expects an error of this code and message, and no change on the disk. */
 async function expectRefusal(
-  server: NewServer,
+  server: MemberSetupContext,
   code: string,
   message: RegExp,
   cluster = CLUSTER,

@@ -7,7 +7,7 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import {
   openBackup,
   restorePointMismatchAdvice,
-  logRestored,
+  reportRestoredBackup,
 } from "../../../../src/server/lifecycle/steps/restoring.ts";
 import { memoryArchive, put, tenPuts, alter } from "../../../backup/archive/sample-archive.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
@@ -15,7 +15,7 @@ import { entriesOf } from "../../../engine/kv/machines.ts";
 import type { ObjectStore } from "../../../../src/backup/objects/object-store.ts";
 import { systemClock } from "../../../../src/net/system-clock.ts";
 import { createImportProgressLogger } from "../../../../src/server/lifecycle/steps/import-progress.ts";
-import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import type { MemberSetupContext } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
 import { capturedLog } from "./captured-log.ts";
 
@@ -69,10 +69,10 @@ test("B2: members that read a growing archive are told the --at that gives them 
   const [first, firstAt] = [await read(null), await read(11)];
   await cluster.write(put("late", "v")).log(11);
   await cluster.base();
-  expect(restorePointMismatchAdvice(first, (await read(null)).stateIdentity)).toEndWith(
+  expect(restorePointMismatchAdvice(first, (await read(null)).restoredStateId)).toEndWith(
     "start all of them with --at 11",
   );
-  expect(restorePointMismatchAdvice(firstAt, (await read(11)).stateIdentity)).toBe("");
+  expect(restorePointMismatchAdvice(firstAt, (await read(11)).restoredStateId)).toBe("");
 });
 
 test("a restore logs what it has avoided and restored, its progress every two seconds, and the risk without a bump", async () => {
@@ -84,7 +84,7 @@ test("a restore logs what it has avoided and restored, its progress every two se
   alter(raw, bases[1]);
   raw.beforeCall = (_, name) => void (name.includes("/log/") && now.mockReturnValue(11_000));
   await using backup = await open(store, directory.path, null);
-  for (const bump of [5, 0]) logRestored({ id: 0 } as NewServer, "archive", backup, bump);
+  for (const bump of [5, 0]) reportRestoredBackup({ id: 0 } as MemberSetupContext, "archive", backup, bump);
   const restored = /restored a backup.*"fromCluster":"one","at":"2026/;
   expect(logged.lines).toEqual(
     [/applying the log/, /Other objects were used/, restored, restored, /^warn.*bump/].map((each) =>

@@ -6,7 +6,7 @@ import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { RecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { loadSavedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
-import { encodeUsers, fetchAndSaveUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
+import { encodeAuthState, copyUsersFromPeer } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import {
   mayHaveAuthEnabled,
   loadStartupAuthState,
@@ -23,7 +23,7 @@ const ENTRIES: readonly Entry[] = [
 const LOG = { log: { base: { index: 0, term: 0 }, entries: ENTRIES } };
 const sending = (...names: readonly string[]) => ({
   authEnabled: true,
-  users: encodeUsers(enabledUsers(...names)),
+  users: encodeAuthState(enabledUsers(...names)),
 });
 const HIDING = { authEnabled: true };
 
@@ -96,7 +96,11 @@ test.each<[string, AuthState | "damaged" | null, object, object, boolean]>([
 
 test.each<[string, object, string]>([
   ["sends its users", sending(), "enabled: true"],
-  ["has no authentication", { refusesCaller: true, users: encodeUsers(new AuthState()) }, "enabled: false"],
+  [
+    "has no authentication",
+    { refusesCaller: true, users: encodeAuthState(new AuthState()) },
+    "enabled: false",
+  ],
   ["is too old", new RaftKvError("failedPrecondition", "unknown call"), "enabled: false"],
   ["fails", new RaftKvError("unavailable", "it is down"), "it is down"],
   ["refuses it", { ...HIDING, refusesCaller: true }, "does not recognise this server"],
@@ -104,7 +108,7 @@ test.each<[string, object, string]>([
 ])("a new server asks a member that %s", async (_, answer, outcome) => {
   const peers = new ScriptedPeers();
   peers.answers.CheckPeer = () => (answer instanceof Error ? Promise.reject(answer) : answer);
-  const saved = fetchAndSaveUsers(peers.server, "c", "m1:2380").then(() =>
+  const saved = copyUsersFromPeer(peers.server, "c", "m1:2380").then(() =>
     loadSavedUsers(peers.disk.copyDurableState().mount(), "/state", IDENTITY),
   );
   expect(

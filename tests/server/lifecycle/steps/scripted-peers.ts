@@ -4,21 +4,25 @@ import { RpcServer, type Handlers } from "../../../../src/api/rpc-server.ts";
 import { Authenticator } from "../../../../src/auth/identity.ts";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { Random } from "../../../../src/base/random.ts";
-import { Addresses } from "../../../../src/net/member-addresses.ts";
+import { MemberAddressBook } from "../../../../src/net/member-addresses.ts";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
-import { MAX_SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { serverPaths } from "../../../../src/engine/storage/server-files.ts";
 import { services } from "../../../../src/net/wire/definition.ts";
-import type { ServerOptions, MemberProcess } from "../../../../src/server/options.ts";
-import type { DamagedServer } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import type { ServerOptions, MemberComponents } from "../../../../src/server/options.ts";
+import type { FileRepairContext } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
 import { settingsFromSeed } from "../../../../src/sim/settings.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { RpcNetwork } from "../../../../src/sim/world/rpc/rpc-network.ts";
-import { PEER_PORT, STUB_CLUSTER_SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
+import {
+  PEER_PORT,
+  STUB_CLUSTER_SECRET,
+  simulatedServerOptions,
+} from "../../../../src/sim/world/rpc/system.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
@@ -58,7 +62,7 @@ export class ScriptedPeers extends VirtualTime {
   /** What the node of member 0 reports. */
   readonly own = { id: 0, leaderId: null as number | null, abstains: false, configuration: voters(0, 1, 2) };
   readonly node = { status: () => this.own, appliedIndex: 1 } as unknown as Node;
-  readonly server: DamagedServer;
+  readonly server: FileRepairContext;
   readonly #calls: { readonly host: number; readonly method: string; readonly request: object }[] = [];
   readonly network = new RpcNetwork(
     {
@@ -93,11 +97,11 @@ export class ScriptedPeers extends VirtualTime {
       log: this.log,
       processId: "this",
       secretPath: "/state/secret",
-      addresses: new Addresses(defaultConfig(), []),
+      addresses: new MemberAddressBook(defaultConfig(), []),
       authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, STUB_CLUSTER_SECRET),
       incidents: { directoriesNeedingReview: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
-    } as unknown as MemberProcess;
+    } as unknown as MemberComponents;
     const { id, stateDirectory, peerListenOptions } = options;
     this.server = {
       ...process,
@@ -130,7 +134,7 @@ export class ScriptedPeers extends VirtualTime {
       leaderId: 1,
       term: 3,
       members: voters(0, 1, 2),
-      clusterVersion: MAX_SUPPORTED_VERSION,
+      clusterVersion: MAX_SUPPORTED_CLUSTER_VERSION,
     };
     this.statuses[host] = { ...usual, ...this.statuses[host], ...status };
     if (!this.network.ports.has(`m${host}:${PEER_PORT}`)) this.#listen(host);
@@ -151,9 +155,9 @@ export class ScriptedPeers extends VirtualTime {
     );
   }
 
-  #optionsAt(host: number): ReturnType<typeof simulatedOptions> {
+  #optionsAt(host: number): ReturnType<typeof simulatedServerOptions> {
     const storage = { createFileSystem: () => this.disk.mount(), freeBytes: () => this.disk.freeBytes };
-    return simulatedOptions(this.network, { host: `m${host}`, clock: this.clock }, storage, null);
+    return simulatedServerOptions(this.network, { host: `m${host}`, clock: this.clock }, storage, null);
   }
 
   #listen(host: number): void {
@@ -164,7 +168,7 @@ export class ScriptedPeers extends VirtualTime {
         return this.answers[method as keyof PeerHandlers]?.(request, host) ?? {};
       };
     const { system } = this.#optionsAt(host);
-    const server = new RpcServer({ transport: system.newGrpcServer, queue: system.newTurnQueue() });
+    const server = new RpcServer({ transport: system.newGrpcServer, queue: system.newFairScheduler() });
     const handlers = Object.keys(services.KeyValueStore).map((method) => [method, handlerOf(method)]);
     server.addService("KeyValueStore", Object.fromEntries(handlers));
     void server.listen([`m${host}`], PEER_PORT);

@@ -8,7 +8,7 @@ import { BOOTSTRAP, JOINED, REJOINED, startsWithoutServing } from "../scripted-m
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
 const start = startsWithoutServing();
-const FLAGS = { flagsThatMustMatch: "flags" };
+const FLAGS = { flagNamesForMismatchError: "flags" };
 const STRANGER = { clusterId: "other", role: "leader", term: 99, lastApplied: 999, members: voters(7, 8) };
 const contacts = ["m1:2380", "m2:2380"];
 /** The server under test, at m0, has the highest id. */
@@ -20,7 +20,7 @@ function waitingWithoutFirst(rejoinsIfListed: boolean = true) {
   peers.set(2, { id: 1, members: AS_LAST.slice(0, 2) });
   const started = start(peers, {
     creationMethod: { ...BOOTSTRAP, id: 2, members: AS_LAST },
-    rejoinsIfListed,
+    rejoinsIfListedByCluster: rejoinsIfListed,
   });
   return { peers, started };
 }
@@ -94,7 +94,7 @@ test.each([
 
 test.each<[string, (peers: ScriptedPeers) => Promise<unknown>]>([
   ["etcd's flags", (peers) => start(peers, { creationMethod: { kind: "added" } })],
-  ["--auto-rejoin", (peers) => start(peers, { creationMethod: BOOTSTRAP, rejoinsIfListed: true })],
+  ["--auto-rejoin", (peers) => start(peers, { creationMethod: BOOTSTRAP, rejoinsIfListedByCluster: true })],
   ["--join", (peers) => start(peers, { creationMethod: { kind: "join", id: 0, contacts } })],
 ])(
   "with %s, an added member finds its cluster beside the leader of another one, and joins",

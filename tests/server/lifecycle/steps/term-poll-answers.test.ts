@@ -2,11 +2,11 @@ import { expect, test } from "bun:test";
 import { type HardState, INITIAL_HARD_STATE } from "../../../../src/engine/raft/hard-state.ts";
 import type { LogPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import type { ServerIdentity } from "../../../../src/engine/storage/identity.ts";
-import { VIRTUAL_LOG_END_FILE } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { LAST_LOG_POSITION_PSEUDO_FILE } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { encodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
-import { type TermPoll, pollTerms } from "../../../../src/server/lifecycle/steps/term-poll.ts";
+import { type TermPollResult, pollTerms } from "../../../../src/server/lifecycle/steps/term-poll.ts";
 import { IDENTITY, refuseAsStarting } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
@@ -21,19 +21,19 @@ interface Voter {
 const END = { index: 10, term: 2 };
 const LATER = { index: 5, term: 4 };
 const DOWN: Voter = { status: "down" };
-const USUAL: TermPoll = {
+const USUAL: TermPollResult = {
   unreachableVoters: [],
   hasLeader: false,
   highestTerm: 3,
   highestLogPosition: END,
-  highestPositionIfMajority: END,
+  highestPositionIfMajorityIsUp: END,
 };
-const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestPositionIfMajority: LATER };
+const RAISED = { highestTerm: 4, highestLogPosition: LATER, highestPositionIfMajorityIsUp: LATER };
 const ONE_ABSENT = { unreachableVoters: voters(2), highestLogPosition: null };
-const NO_MAJORITY = { ...ONE_ABSENT, highestPositionIfMajority: null };
+const NO_MAJORITY = { ...ONE_ABSENT, highestPositionIfMajorityIsUp: null };
 const LEARNER = { id: 3, address: "m3:2380", voter: false };
 
-test.each<[string, Voter, Voter, Partial<TermPoll>]>([
+test.each<[string, Voter, Voter, Partial<TermPollResult>]>([
   ["a leader", { status: { role: "leader" } }, {}, { hasLeader: true }],
   ["a later saved term", {}, { hardState: { currentTerm: 7 } }, { highestTerm: 7 }],
   ["a shorter log of a later term", { status: { lastLogIndex: 5, lastLogTerm: 4 } }, {}, RAISED],
@@ -77,7 +77,7 @@ test.each<[string, Voter, Voter, Partial<TermPoll>]>([
     return typeof status === "string" ? refuseAsStarting() : { ...peers.statuses[host], ...status };
   };
   peers.answers.ReadFile = ({ name }, host) => {
-    if (name === VIRTUAL_LOG_END_FILE)
+    if (name === LAST_LOG_POSITION_PSEUDO_FILE)
       return { data: encodeTextRecord(JSON.stringify(at(host).copyEnd ?? null)) };
     const identity = { ...IDENTITY, serverId: host, ...at(host).identity };
     const hardState = { ...INITIAL_HARD_STATE, currentTerm: 3, ...at(host).hardState };

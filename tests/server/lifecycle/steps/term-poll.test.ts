@@ -1,6 +1,9 @@
 import { expect, test } from "bun:test";
 import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
-import { restoreCopy, requireAllWritesServed } from "../../../../src/sim/lifecycle/file-copies.ts";
+import {
+  restoreMemberFilesFromCopy,
+  requireAllWritesServed,
+} from "../../../../src/sim/lifecycle/file-copies.ts";
 import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
 import { truncateLastLogFile, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
 import type { ClusterSite } from "../../../../src/sim/lifecycle/site.ts";
@@ -43,7 +46,7 @@ function serve(
 /** Gives the member a copy whose log was read before its mark. */
 function copyUnderWrites(site: ClusterSite, machine: SimMachine): void {
   truncateLastLogFile(site, machine);
-  restoreCopy(site, machine, machine.drive.volume.copy().root);
+  restoreMemberFilesFromCopy(site, machine, machine.drive.volume.copy().root);
 }
 
 longTest("P21: a member without its state file leads when all voters answer, and not before", () =>
@@ -112,7 +115,7 @@ longTest.each(["fit together", "are of different moments"])(
       m1.kill();
       const ordinaryMs = await timeStart();
       m1.kill();
-      if (files === "fit together") restoreCopy(site, m1, copy);
+      if (files === "fit together") restoreMemberFilesFromCopy(site, m1, copy);
       else copyUnderWrites(site, m1);
       expect(await timeStart()).toBeLessThan(ordinaryMs + 1000);
       expect(await clients.verifyAllWrites(m1)).toBe(true);
@@ -127,7 +130,7 @@ longTest("P20: when all members start together, a copy waits for the only one wi
     m2.kill();
     await site.requireEventually("a write", () => clients.put(m0));
     m0.kill();
-    restoreCopy(site, m1, copy);
+    restoreMemberFilesFromCopy(site, m1, copy);
     m1.start();
     m2.start();
     await site.sleep(800);

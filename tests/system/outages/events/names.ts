@@ -1,5 +1,5 @@
 /** Events of name servers and IP addresses. Members are killed here, so that the time of an orderly stop does not hide that of the names. */
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import type { NameFault } from "../../../harness/name-server.ts";
 import { MEMBERS, SPARE_MACHINE } from "../run/members.ts";
 import type { Site } from "../run/site.ts";
@@ -60,7 +60,9 @@ async function returnAt(
   const members = ids.filter((n) => n !== SPARE_MACHINE);
   await site.kill(members);
   if (staleMs > 0) for (const server of site.nameServers) server.freeze();
-  await site.network.move(new Map(ids.map((n, at) => [n, defined(ips[at], "there are enough addresses")])));
+  await site.network.move(
+    new Map(ids.map((n, at) => [n, requireDefined(ips[at], "there are enough addresses")])),
+  );
   site.log(ids.map((n) => `m${n} is at ${site.network.addressOf(n)}`).join(", "));
   site.start(ids);
   await Bun.sleep(staleMs);

@@ -2,7 +2,7 @@
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { $ } from "bun";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { certificateIn } from "../../../harness/issued-certificates.ts";
 import { CALL_TIMEOUT_MS } from "../run/client.ts";
 import { MEMBERS, othersThan } from "../run/members.ts";
@@ -42,7 +42,7 @@ async function change(
 
 /** Adds the stopped member `n` with an empty directory, and waits until it serves. */
 async function add(site: Site, n: number, present: readonly number[], isLearner: boolean): Promise<void> {
-  const via = defined(present[0], "a member is present");
+  const via = requireDefined(present[0], "a member is present");
   const member = site.member(n);
   await rm(member.dataDirectory, { recursive: true });
   await change(site, via, "add", n, (listed) => (listed ? null : { peerURLs: [member.peerUrl], isLearner }));
@@ -135,7 +135,7 @@ export const RUNBOOK_EVENTS: Kinds = {
   "force-new-cluster": {
     sizes: [2],
     async run(site, { targets }) {
-      const survivor = defined(othersThan(targets)[0], "a member survives");
+      const survivor = requireDefined(othersThan(targets)[0], "a member survives");
       const appliedMs = performance.now();
       await site.served([survivor]);
       await site.kill(targets);

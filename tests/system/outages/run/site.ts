@@ -1,7 +1,7 @@
 /** Three supervised members of one program, with their machines, volumes, name servers, firewall and client. Events act on it. */
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { Firewall } from "../../../harness/firewall.ts";
 import type { NameServer } from "../../../harness/name-server.ts";
@@ -93,11 +93,11 @@ export class Site {
   }
 
   get certificates(): Certificates {
-    return defined(this.#certificates, "the site has TLS");
+    return requireDefined(this.#certificates, "the site has TLS");
   }
 
   member(n: number): Member {
-    return defined(this.#members.get(n), `member ${n}`);
+    return requireDefined(this.#members.get(n), `member ${n}`);
   }
 
   log(line: string): void {

@@ -2,7 +2,7 @@
  * Runs one schedule on one program. Its argument is a Job, and it prints the Outcomes, both as JSON.
  * It runs in namespaces of its own, so that its end removes every process, mount and network, also after an error.
  */
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { MEMBERS, othersThan } from "./members.ts";
 import { kindNamed, type PlannedEvent, type Schedule } from "../schedule.ts";
@@ -71,8 +71,8 @@ async function runEvent(site: Site, event: PlannedEvent, { program, etcdutl }: J
   try {
     const leader = await site.leader();
     const byRole = [leader, ...othersThan([leader])];
-    const targets = event.roles.map((role) => defined(byRole[role], "a role has a member"));
-    const first = defined(targets[0], "an event has a target");
+    const targets = event.roles.map((role) => requireDefined(byRole[role], "a role has a member"));
+    const first = requireDefined(targets[0], "an event has a target");
     const random = new Random(event.seed);
     beginMeasuring();
     // Otherwise every fault would begin with a round of the client.

@@ -4,7 +4,7 @@ import { copyFile, link, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { $ } from "bun";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { PLAIN_DIALER } from "../../../../src/net/dialer.ts";
+import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../../src/net/dialer.ts";
 import { askStatus } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
@@ -184,7 +184,7 @@ export class OperatedDeployment extends Deployment {
 
   /** Asks for the status on a new connection. Resolves to null if the member does not respond. */
   async probe(n: number): Promise<ServerStatus | null> {
-    const status = await askStatus(PLAIN_DIALER, this.address(n), 1000);
+    const status = await askStatus(ANONYMOUS_PLAINTEXT_DIALER, this.address(n), 1000);
     return status instanceof RaftKvError ? null : status;
   }
 

@@ -1,6 +1,6 @@
 /** Mistakes with volumes, addresses and flags. */
 import assert from "node:assert/strict";
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import { SPARE } from "./operated-deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { leaveMinorityBehind } from "./disk-faults.ts";
@@ -148,7 +148,7 @@ async function clone(round: Round): Promise<void> {
 }
 
 async function swap(round: Round, flagsOf: (other: number) => readonly string[]): Promise<void> {
-  const pair = [round.victim, defined(round.minority[0], "the victim has a peer")] as const;
+  const pair = [round.victim, requireDefined(round.minority[0], "the victim has a peer")] as const;
   await round.stop(pair);
   await Promise.all([
     round.start([pair[0]], ...flagsOf(pair[1])),

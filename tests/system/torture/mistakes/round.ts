@@ -1,5 +1,5 @@
 /** One fault in a healthy cluster, from its beginning until everything is served again. */
-import { defined } from "../../../../src/base/assert.ts";
+import { requireDefined } from "../../../../src/base/assert.ts";
 import type { Random } from "../../../../src/base/random.ts";
 import type { OperatedDeployment } from "./operated-deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -35,7 +35,7 @@ export class Round {
     this.load = load;
     this.random = random;
     this.shuffled = random.shuffle(cluster.members);
-    this.victim = defined(this.shuffled[0], "a cluster has a member");
+    this.victim = requireDefined(this.shuffled[0], "a cluster has a member");
   }
 
   get isAlone(): boolean {

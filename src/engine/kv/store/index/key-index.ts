@@ -7,10 +7,10 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
-import { positionHintHash, PositionHints } from "./position-hints.ts";
+import { hashKeyForPositionCache, KeyPositionCache } from "./position-hints.ts";
 import {
-  KEY_REF_FIELD,
-  MOD_REVISION_FIELD,
+  KEY_REF_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
   type VersionId,
   type VersionTable,
@@ -42,8 +42,8 @@ export class KeyIndex {
   readonly #liveKeyCountByLeaf: number[] = [0];
   /** For each leaf, an upper bound on the revisions of its versions. */
   readonly #maxRevisionByLeaf: Revision[] = [0];
-  readonly #positionHints = new PositionHints();
-  #lastSeekFoundKey = false;
+  readonly #positionHints = new KeyPositionCache();
+  #didLastSeekFindKey = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
   #lastSeekKey: ByteString | null = null;
   #lastSeekPosition: IndexPosition = 0;
@@ -65,11 +65,11 @@ export class KeyIndex {
   }
 
   #findUsingHint(key: ByteString): IndexPosition {
-    const hash = positionHintHash(key);
+    const hash = hashKeyForPositionCache(key);
     let place = this.#positionHints.get(hash);
-    this.#lastSeekFoundKey = place >= 0 && this.#isKeyAt(place, key);
-    if (!this.#lastSeekFoundKey) place = this.#binarySearch(key);
-    if (this.#lastSeekFoundKey) this.#positionHints.set(hash, place);
+    this.#didLastSeekFindKey = place >= 0 && this.#isKeyAt(place, key);
+    if (!this.#didLastSeekFindKey) place = this.#binarySearch(key);
+    if (this.#didLastSeekFindKey) this.#positionHints.set(hash, place);
     return place;
   }
 
@@ -109,7 +109,7 @@ export class KeyIndex {
       const middle = (slot + end) >>> 1;
       const order = this.#keys.compare(leaf[2 * middle] as KeyRef, key, Math.min(sharedBelow, sharedAbove));
       if (order === 0) {
-        this.#lastSeekFoundKey = true;
+        this.#didLastSeekFindKey = true;
         return packPosition(number, middle);
       }
       if (order < 0) {
@@ -128,15 +128,15 @@ export class KeyIndex {
    * `place` must be the position that `seek` returned.
    */
   versionFoundBySeek(place: IndexPosition): VersionId {
-    return this.#lastSeekFoundKey ? this.latestVersionAt(place) : NO_VERSION;
+    return this.#didLastSeekFindKey ? this.latestVersionIdAtPosition(place) : NO_VERSION;
   }
 
   /** Returns the latest version of the key at `place`, which must be occupied. */
-  latestVersionAt(place: IndexPosition): VersionId {
+  latestVersionIdAtPosition(place: IndexPosition): VersionId {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
   }
 
-  latest(key: ByteString): VersionId {
+  latestVersionIdOfKey(key: ByteString): VersionId {
     return this.versionFoundBySeek(this.seek(key));
   }
 
@@ -147,7 +147,8 @@ export class KeyIndex {
     const at = 2 * (place & SLOT_MASK) + 1;
     this.#addLiveCount(
       number,
-      Number(this.#versions.isLive(id)) - Number(this.#versions.isLive(leaf[at] as VersionId)),
+      Number(this.#versions.versionHasValue(id)) -
+        Number(this.#versions.versionHasValue(leaf[at] as VersionId)),
     );
     leaf[at] = id;
     this.#raiseLeafMaxRevision(number, id);
@@ -160,10 +161,10 @@ export class KeyIndex {
     const size = this.#leafSizes[number] as number;
     this.#lastSeekKey = null;
     leaf.copyWithin(at + 2, at, 2 * size);
-    leaf[at] = this.#versions.get(id, KEY_REF_FIELD);
+    leaf[at] = this.#versions.get(id, KEY_REF_COLUMN);
     leaf[at + 1] = id;
     this.#leafSizes[number] = size + 1;
-    this.#addLiveCount(number, Number(this.#versions.isLive(id)));
+    this.#addLiveCount(number, Number(this.#versions.versionHasValue(id)));
     this.#raiseLeafMaxRevision(number, id);
     if (size + 1 >= this.maxKeysPerLeaf) this.#split(number, size + 1);
   }
@@ -185,7 +186,7 @@ export class KeyIndex {
       this.#maxRevisionByLeaf[number] = 0;
       for (let slot = 0; slot < size; slot++)
         this.#raiseLeafMaxRevision(number, leaf[2 * slot + 1] as VersionId);
-      this.#positionHints.growFor(MAX_KEYS_PER_LEAF * this.#leaves.length);
+      this.#positionHints.growForKeyCount(MAX_KEYS_PER_LEAF * this.#leaves.length);
     }
   }
 
@@ -274,7 +275,7 @@ export class KeyIndex {
     const leaf = this.#leaves[leafOf(place)] as Uint32Array;
     let live = 0;
     for (let slot = first; slot < (place & SLOT_MASK); slot++) {
-      if (this.#versions.isLive(leaf[2 * slot + 1] as VersionId)) live += 1;
+      if (this.#versions.versionHasValue(leaf[2 * slot + 1] as VersionId)) live += 1;
     }
     return live;
   }
@@ -284,7 +285,7 @@ export class KeyIndex {
   }
 
   #raiseLeafMaxRevision(number: number, id: VersionId): void {
-    const revision = this.#versions.getFloat64(id, MOD_REVISION_FIELD);
+    const revision = this.#versions.getFloat64(id, MOD_REVISION_COLUMN);
     if (revision > (this.#maxRevisionByLeaf[number] as Revision)) this.#maxRevisionByLeaf[number] = revision;
   }
 
@@ -303,7 +304,7 @@ export class KeyIndex {
     this.#leafSizes.splice(number, 1, half, size - half);
     this.#liveKeyCountByLeaf.splice(number, 1, live, (this.#liveKeyCountByLeaf[number] as number) - live);
     this.#maxRevisionByLeaf.splice(number, 0, this.#maxRevisionByLeaf[number] as Revision);
-    this.#positionHints.growFor(MAX_KEYS_PER_LEAF * this.#leaves.length);
+    this.#positionHints.growForKeyCount(MAX_KEYS_PER_LEAF * this.#leaves.length);
   }
 }
 

@@ -7,14 +7,14 @@ import { binarySearchFirst } from "../../../../base/bisect.ts";
 import type { Revision } from "../../key-version.ts";
 import type { KeyRef } from "../key-table.ts";
 import {
-  PREVIOUS_ID_FIELD,
-  KEY_REF_FIELD,
-  MOD_REVISION_FIELD,
+  PREVIOUS_VERSION_ID_COLUMN,
+  KEY_REF_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
   type VersionId,
   type VersionTable,
 } from "../version-table.ts";
-import { THRESHOLDS } from "../tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 
 export class SkipPointers {
   readonly #versions: VersionTable;
@@ -38,7 +38,7 @@ export class SkipPointers {
    */
   findVersionAt(latest: VersionId, revision: Revision): VersionId {
     const versions = this.#versions;
-    const key = versions.get(latest, KEY_REF_FIELD);
+    const key = versions.get(latest, KEY_REF_COLUMN);
     const known = this.#pointersByKey.get(key);
     const at =
       known === undefined
@@ -48,13 +48,13 @@ export class SkipPointers {
     let passed: VersionId[] | null = null;
     for (
       let steps = 0;
-      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_FIELD) > revision;
+      id !== NO_VERSION && versions.getFloat64(id, MOD_REVISION_COLUMN) > revision;
       steps++
     ) {
-      if (steps > 0 && steps % THRESHOLDS.skipPointerSpacing === 0) (passed ??= []).push(id);
-      id = versions.get(id, PREVIOUS_ID_FIELD);
+      if (steps > 0 && steps % ALGORITHM_THRESHOLDS.skipPointerSpacing === 0) (passed ??= []).push(id);
+      id = versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
     }
-    if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minSkipPointers))
+    if (passed !== null && (known !== undefined || passed.length >= ALGORITHM_THRESHOLDS.minSkipPointers))
       this.#insert(key, known ?? [], at, passed);
     return id;
   }
@@ -62,7 +62,7 @@ export class SkipPointers {
   #insert(key: KeyRef, known: number[], at: number, newestFirst: readonly VersionId[]): void {
     const later = known.splice(at);
     for (const id of newestFirst.toReversed())
-      known.push(this.#versions.getFloat64(id, MOD_REVISION_FIELD), id);
+      known.push(this.#versions.getFloat64(id, MOD_REVISION_COLUMN), id);
     for (const number of later) known.push(number);
     this.#pointersByKey.set(key, known);
   }

@@ -3,26 +3,26 @@
  * than an index search per record. The sort blocks the event loop, so it is used only before a member starts serving.
  */
 import type { KeyRef, KeyTable } from "../key-table.ts";
-import { prefetchSink, type VersionId } from "../version-table.ts";
+import { deadCodeEliminationGuard, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
-import { THRESHOLDS } from "../tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 
 /** A temporary id of a key. Ids start at 1, in order of first appearance. */
 export type KeyId = number;
 
-const SLOTS_PER_RECORD = 1.5;
+const HASH_TABLE_SLOTS_PER_RECORD = 1.5;
 
 export class KeyIndexBuilder {
   /**
-   * `keyRefs` and `latestVersionIds` are both indexed by KeyId. A key's latest version is NO_VERSION until the caller
+   * `keyRefsByKeyId` and `latestVersionIds` are both indexed by KeyId. A key's latest version is NO_VERSION until the caller
    * sets it.
    */
-  readonly keyRefs: Uint32Array;
+  readonly keyRefsByKeyId: Uint32Array;
   readonly latestVersionIds: Uint32Array;
   readonly #keys: KeyTable;
   readonly #hashSeed: number;
   /** An open-addressing table. A slot is 0 if empty, or has a KeyId in its low bits and a hash tag in its high bits. */
-  readonly #slots: Int32Array;
+  readonly #hashTableSlots: Int32Array;
   readonly #keyIdMask: number;
   #keyCount = 0;
 
@@ -31,11 +31,11 @@ export class KeyIndexBuilder {
    * collide.
    */
   constructor(keys: KeyTable, records: number, seed: number) {
-    this.keyRefs = new Uint32Array(records + 1);
+    this.keyRefsByKeyId = new Uint32Array(records + 1);
     this.latestVersionIds = new Uint32Array(records + 1);
     this.#keys = keys;
     this.#hashSeed = seed | 0;
-    this.#slots = new Int32Array(Math.ceil(SLOTS_PER_RECORD * records) + 1);
+    this.#hashTableSlots = new Int32Array(Math.ceil(HASH_TABLE_SLOTS_PER_RECORD * records) + 1);
     this.#keyIdMask = -1 >>> Math.clz32(records | 1);
   }
 
@@ -49,10 +49,10 @@ export class KeyIndexBuilder {
   }
 
   /** Prefetches the slots of these hashes. A tight loop lets the CPU overlap the cache misses. */
-  prefetch(hashes: readonly number[]): void {
+  prefetchHashTableSlots(hashes: readonly number[]): void {
     let fetched = 0;
-    for (const hash of hashes) fetched ^= this.#slots[this.#slotOf(hash)] as number;
-    prefetchSink[0] = fetched;
+    for (const hash of hashes) fetched ^= this.#hashTableSlots[this.#slotOf(hash)] as number;
+    deadCodeEliminationGuard[0] = fetched;
   }
 
   /**
@@ -60,7 +60,7 @@ export class KeyIndexBuilder {
    * gets the next id.
    */
   internKey(bytes: Buffer, start: number, end: number, hash: number): KeyId {
-    const slots = this.#slots;
+    const slots = this.#hashTableSlots;
     const mask = this.#keyIdMask;
     const tag = Math.imul(hash, 0x297a2d39) & ~mask;
     let slot = this.#slotOf(hash);
@@ -70,7 +70,7 @@ export class KeyIndexBuilder {
     }
     const number = ++this.#keyCount;
     slots[slot] = tag | number;
-    this.keyRefs[number] = this.#keys.addBytes(bytes, start, end - start);
+    this.keyRefsByKeyId[number] = this.#keys.addKeyFromBuffer(bytes, start, end - start);
     return number;
   }
 
@@ -79,21 +79,21 @@ export class KeyIndexBuilder {
     const pairs = this.#sortKeyIds();
     for (let at = 0; at < pairs.length; at += 2) {
       const number = pairs[at] as KeyId;
-      pairs[at] = this.keyRefs[number] as KeyRef;
+      pairs[at] = this.keyRefsByKeyId[number] as KeyRef;
       pairs[at + 1] = this.latestVersionIds[number] as VersionId;
     }
     index.bulkLoad(pairs);
   }
 
   #slotOf(hash: number): number {
-    return (((hash >>> 1) / 2 ** 31) * this.#slots.length) | 0;
+    return (((hash >>> 1) / 2 ** 31) * this.#hashTableSlots.length) | 0;
   }
 
   #keyEquals(number: KeyId, bytes: Buffer, start: number, end: number): boolean {
-    const ref = this.keyRefs[number] as KeyRef;
+    const ref = this.keyRefsByKeyId[number] as KeyRef;
     if (this.#keys.lengthOf(ref) !== end - start) return false;
     const stored = this.#keys.bufferOf(ref);
-    const shift = this.#keys.startOf(ref) - start;
+    const shift = this.#keys.keyOffsetInBuffer(ref) - start;
     for (let at = start; at < end; at++) if (bytes[at] !== stored[at + shift]) return false;
     return true;
   }
@@ -111,10 +111,10 @@ export class KeyIndexBuilder {
     const runs = count < 2 ? [] : [{ first: 0, end: count, depth: 0, isCached: false }];
     for (let run = runs.pop(); run !== undefined; run = runs.pop()) {
       const { end } = run;
-      const isCached = end - run.first <= THRESHOLDS.cachedKeys;
+      const isCached = end - run.first <= ALGORITHM_THRESHOLDS.cachedKeys;
       if (isCached && !run.isCached) this.#prefetchKeys(halves, run.first, end);
       const depth = this.#commonPrefixLength(halves, run.first, end, run.depth);
-      this.#loadSortWords(halves, run.first, end, depth);
+      this.#loadNextKeyBytesToSortBy(halves, run.first, end, depth);
       pairs.subarray(run.first, end).sort();
       for (let first = run.first, at = first + 1; at <= end; at++) {
         if (at < end && halves[2 * at + 1] === halves[2 * first + 1]) continue;
@@ -131,21 +131,23 @@ export class KeyIndexBuilder {
    */
   #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
     let fetched = 0;
-    for (let at = first; at < end; at++) halves[2 * at + 1] = this.keyRefs[halves[2 * at] as KeyId] as KeyRef;
-    for (let at = first; at < end; at++) fetched ^= this.#keys.prefetch(halves[2 * at + 1] as KeyRef);
-    prefetchSink[0] = fetched;
+    for (let at = first; at < end; at++)
+      halves[2 * at + 1] = this.keyRefsByKeyId[halves[2 * at] as KeyId] as KeyRef;
+    for (let at = first; at < end; at++)
+      fetched ^= this.#keys.readToWarmCpuCache(halves[2 * at + 1] as KeyRef);
+    deadCodeEliminationGuard[0] = fetched;
   }
 
   /** Returns the length of the common prefix of the keys at sort positions `first` to `end`, which is at least `known`. */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
-    const one = this.keyRefs[halves[2 * first] as KeyId] as KeyRef;
-    const [bytes, start] = [keys.bufferOf(one), keys.startOf(one)];
+    const one = this.keyRefsByKeyId[halves[2 * first] as KeyId] as KeyRef;
+    const [bytes, start] = [keys.bufferOf(one), keys.keyOffsetInBuffer(one)];
     let shared = keys.lengthOf(one);
     for (let at = first + 1; at < end && shared > known; at++) {
-      const ref = this.keyRefs[halves[2 * at] as KeyId] as KeyRef;
+      const ref = this.keyRefsByKeyId[halves[2 * at] as KeyId] as KeyRef;
       const other = keys.bufferOf(ref);
-      const otherStart = keys.startOf(ref);
+      const otherStart = keys.keyOffsetInBuffer(ref);
       const most = Math.min(shared, keys.lengthOf(ref));
       shared = known;
       while (
@@ -162,13 +164,13 @@ export class KeyIndexBuilder {
    * Sets each key's 32-bit sort value to its 4 bytes at offset `depth`, padded with zeros. If no key is longer than
    * `depth`, the key lengths are used instead.
    */
-  #loadSortWords(halves: Uint32Array, first: number, end: number, depth: number): void {
+  #loadNextKeyBytesToSortBy(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;
     let longest = 0;
     for (let at = first; at < end; at++) {
-      const ref = this.keyRefs[halves[2 * at] as KeyId] as KeyRef;
+      const ref = this.keyRefsByKeyId[halves[2 * at] as KeyId] as KeyRef;
       const bytes = keys.bufferOf(ref);
-      const start = keys.startOf(ref);
+      const start = keys.keyOffsetInBuffer(ref);
       const length = keys.lengthOf(ref);
       let word = 0;
       if (depth + 4 <= length) word = bytes.readInt32BE(start + depth);
@@ -179,6 +181,6 @@ export class KeyIndexBuilder {
     }
     if (longest > depth) return;
     for (let at = first; at < end; at++)
-      halves[2 * at + 1] = keys.lengthOf(this.keyRefs[halves[2 * at] as KeyId] as KeyRef);
+      halves[2 * at + 1] = keys.lengthOf(this.keyRefsByKeyId[halves[2 * at] as KeyId] as KeyRef);
   }
 }

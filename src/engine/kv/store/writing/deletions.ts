@@ -10,16 +10,16 @@ import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
 import type { IndexPosition } from "../index/key-index.ts";
 import type { WritableStore } from "./writable-store.ts";
-import { RECORD_HEADER_BYTES, writeTombstoneHeader, type ValueSegment } from "../value-segment.ts";
+import { RECORD_HEADER_BYTES, writeTombstoneHeader, type KeyValueSegment } from "../value-segment.ts";
 import {
-  KEY_REF_FIELD,
-  VALUE_LENGTH_FIELD,
-  MOD_REVISION_FIELD,
-  SEGMENT_HANDLE_FIELD,
-  prefetchSink,
+  KEY_REF_COLUMN,
+  VALUE_LENGTH_COLUMN,
+  MOD_REVISION_COLUMN,
+  SEGMENT_HANDLE_COLUMN,
+  deadCodeEliminationGuard,
   type VersionId,
 } from "../version-table.ts";
-import { THRESHOLDS } from "../tuning.ts";
+import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { WorkBudget, Steps } from "../../steps.ts";
 
@@ -28,11 +28,11 @@ type OnDeleted = (former: VersionId) => void;
 
 /**
  * The deletions whose tombstones have yet to be written to the segment `segmentHandle`. Their change numbers are in
- * [`nextToWrite`, `end`).
+ * [`nextChangeToWrite`, `end`).
  */
 interface DeferredTombstones {
-  nextToWrite: ChangeNumber;
-  end: ChangeNumber;
+  nextChangeToWrite: ChangeNumber;
+  exclusiveEndChangeNumber: ChangeNumber;
   segmentHandle: number;
 }
 
@@ -51,18 +51,22 @@ export class KeyDeleter {
   }
 
   /** Deletes the live keys at the given index positions. Returns the number of keys deleted. */
-  deleteKeysAt(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
+  deleteKeysAtIndexPositions(
+    places: readonly IndexPosition[],
+    revision: Revision,
+    deleted: OnDeleted,
+  ): number {
     const { history } = this.#store;
     const first = history.end;
     const postponed = this.#isDeferringTombstones ? this.#deferredTombstones : null;
-    for (let start = 0; start < places.length; start += THRESHOLDS.deletionBatchKeys)
+    for (let start = 0; start < places.length; start += ALGORITHM_THRESHOLDS.deletionBatchKeys)
       this.#addTombstonesToIndex(
-        places.slice(start, start + THRESHOLDS.deletionBatchKeys),
+        places.slice(start, start + ALGORITHM_THRESHOLDS.deletionBatchKeys),
         revision,
         postponed?.segmentHandle ?? 0,
         deleted,
       );
-    if (postponed !== null) postponed.end = history.end;
+    if (postponed !== null) postponed.exclusiveEndChangeNumber = history.end;
     else this.#writeTombstones(first, history.end, null);
     return history.end - first;
   }
@@ -74,12 +78,12 @@ export class KeyDeleter {
   *beginRangeDeletion(rest: KeyRange, pace: WorkBudget): Steps<void> {
     const { history, segments } = this.#store;
     const recordBytes = RECORD_HEADER_BYTES * this.#store.count(rest);
-    if (recordBytes < THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
-    while (this.writeDeferredBatch()) if (pace.spend(pace.keysPerStep)) yield;
+    if (recordBytes < ALGORITHM_THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
+    while (this.writeSomeDeferredTombstones()) if (pace.chargeAndCheckExhausted(pace.keysPerStep)) yield;
     this.#deferredTombstones = {
-      nextToWrite: history.end,
-      end: history.end,
-      segmentHandle: segments.reserveSegment(),
+      nextChangeToWrite: history.end,
+      exclusiveEndChangeNumber: history.end,
+      segmentHandle: segments.addSegmentForDeferredWrites(),
     };
     this.#isDeferringTombstones = true;
   }
@@ -92,15 +96,18 @@ export class KeyDeleter {
    * Writes one batch of deferred tombstones to their segment. Returns false if there are none, or their range deletion
    * is still running.
    */
-  writeDeferredBatch(): boolean {
+  writeSomeDeferredTombstones(): boolean {
     const unrecorded = this.#deferredTombstones;
     if (unrecorded === null || this.#isDeferringTombstones) return false;
-    const end = Math.min(unrecorded.end, unrecorded.nextToWrite + this.#store.stepKeys);
+    const end = Math.min(
+      unrecorded.exclusiveEndChangeNumber,
+      unrecorded.nextChangeToWrite + this.#store.stepKeys,
+    );
     unrecorded.segmentHandle =
-      this.#writeTombstones(unrecorded.nextToWrite, end, unrecorded.segmentHandle) ??
+      this.#writeTombstones(unrecorded.nextChangeToWrite, end, unrecorded.segmentHandle) ??
       unrecorded.segmentHandle;
-    unrecorded.nextToWrite = end;
-    if (end < unrecorded.end) return true;
+    unrecorded.nextChangeToWrite = end;
+    if (end < unrecorded.exclusiveEndChangeNumber) return true;
     this.#store.segments.seal(unrecorded.segmentHandle);
     this.#deferredTombstones = null;
     return true;
@@ -121,17 +128,17 @@ export class KeyDeleter {
     let fetched = 0;
     // Prefetch each key's metadata into the CPU cache. A tight loop lets the CPU overlap the cache misses.
     for (let at = 0; at < places.length; at++)
-      fetched ^= versions.prefetch(index.latestVersionAt(places[at] as IndexPosition));
-    prefetchSink[0] = fetched;
+      fetched ^= versions.readToWarmCpuCache(index.latestVersionIdAtPosition(places[at] as IndexPosition));
+    deadCodeEliminationGuard[0] = fetched;
     for (let at = 0; at < places.length; at++) {
       const place = places[at] as IndexPosition;
-      const former = index.latestVersionAt(place);
-      if (!versions.isLive(former)) continue;
-      const id = versions.allocateDeletion(former, revision, history.end);
-      versions.set(id, SEGMENT_HANDLE_FIELD, handle);
+      const former = index.latestVersionIdAtPosition(place);
+      if (!versions.versionHasValue(former)) continue;
+      const id = versions.allocateTombstoneRow(former, revision, history.end);
+      versions.set(id, SEGMENT_HANDLE_COLUMN, handle);
       index.replace(place, id);
       history.add(id);
-      const valueLength = versions.get(former, VALUE_LENGTH_FIELD);
+      const valueLength = versions.get(former, VALUE_LENGTH_COLUMN);
       history.retainedBytes += valueLength;
       const lease = versions.lease(former);
       if (lease !== NO_LEASE) store.leases.moveKey(store.keyOf(id), lease, NO_LEASE);
@@ -146,11 +153,11 @@ export class KeyDeleter {
    */
   #writeTombstones(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
-    for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {
+    for (let start = first; start < end; start += ALGORITHM_THRESHOLDS.deletionBatchKeys) {
       const used = this.#store.segments.appendTombstones(handle, (segment, itsHandle) =>
         this.#writeTombstoneBatch(
           start,
-          Math.min(end, start + THRESHOLDS.deletionBatchKeys),
+          Math.min(end, start + ALGORITHM_THRESHOLDS.deletionBatchKeys),
           segment,
           itsHandle,
         ),
@@ -160,22 +167,27 @@ export class KeyDeleter {
     return handle;
   }
 
-  #writeTombstoneBatch(first: ChangeNumber, end: ChangeNumber, segment: ValueSegment, handle: number): void {
+  #writeTombstoneBatch(
+    first: ChangeNumber,
+    end: ChangeNumber,
+    segment: KeyValueSegment,
+    handle: number,
+  ): void {
     const { keys, versions, history, segments } = this.#store;
-    const revision = versions.getFloat64(history.versionIdOf(first), MOD_REVISION_FIELD);
+    const revision = versions.getFloat64(history.versionIdOf(first), MOD_REVISION_COLUMN);
     let fetched = 0;
     for (let change = first; change < end; change++)
-      fetched ^= keys.prefetch(versions.get(history.versionIdOf(change), KEY_REF_FIELD));
-    prefetchSink[0] = fetched;
+      fetched ^= keys.readToWarmCpuCache(versions.get(history.versionIdOf(change), KEY_REF_COLUMN));
+    deadCodeEliminationGuard[0] = fetched;
     for (let change = first; change < end; change++) {
       const id = history.versionIdOf(change);
-      const key = versions.get(id, KEY_REF_FIELD);
+      const key = versions.get(id, KEY_REF_COLUMN);
       const keyLength = keys.lengthOf(key);
       const at = segment.keys.reserve(RECORD_HEADER_BYTES + keyLength, segments.tuning.chunkBytes);
       const { lastChunkBuffer } = segment.keys;
       writeTombstoneHeader(lastChunkBuffer, at, revision, keyLength);
       keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
-      segments.setLocation(id, segment, handle, segment.values.size);
+      segments.assignVersionToSegment(id, segment, handle, segment.values.size);
       // The history grows by two records: the deletion and the deleted version.
       history.retainedBytes += 2 * (RECORD_HEADER_BYTES + keyLength);
     }

@@ -2,22 +2,22 @@
 import type { Revision } from "../../key-version.ts";
 import type { KeyDeleter } from "./deletions.ts";
 import {
-  PREVIOUS_ID_FIELD,
-  KEY_REF_FIELD,
-  MOD_REVISION_FIELD,
+  PREVIOUS_VERSION_ID_COLUMN,
+  KEY_REF_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
   type VersionId,
 } from "../version-table.ts";
 import type { WritableStore } from "./writable-store.ts";
 
-export class Reclaimer {
+export class SpaceReclaimer {
   readonly #store: WritableStore;
   readonly #keyDeleter: KeyDeleter;
   /**
    * The number of the next change in the history to process. For all earlier changes, the key version that the change
    * replaced has already been freed.
    */
-  #freedUpToChange = 0;
+  #freedUpToHistoryPosition = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
     this.#store = store;
@@ -30,20 +30,23 @@ export class Reclaimer {
 
   /**
    * Runs one step of the first task that has work: writing deferred tombstones, freeing compacted versions, or
-   * garbage-collecting a segment. Returns which task ran, or null if none did. Throws DamagedValue only if the store is
+   * garbage-collecting a segment. Returns which task ran, or null if none did. Throws DamagedValueError only if the store is
    * not set up to repair values from other members.
    */
   reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
-    if (this.#keyDeleter.writeDeferredBatch()) return "recorded";
-    if (this.#store.segments.damagedValues.unrepaired.size > 0) this.#store.stamps.freeLostBlocks();
+    if (this.#keyDeleter.writeSomeDeferredTombstones()) return "recorded";
+    if (this.#store.segments.damagedValues.unrepaired.size > 0)
+      this.#store.stamps.freeUnrepairableStampBlocks();
     if (this.#freeBatch()) return "freed";
-    return mayCollect && this.#store.segments.collectGarbage(this.#store.historyStart) ? "collected" : null;
+    return mayCollect && this.#store.segments.collectGarbage(this.#store.oldestChangeRevision)
+      ? "collected"
+      : null;
   }
 
   #hasUnfreedVersions(end: Revision): boolean {
     const { history } = this.#store;
-    const next = Math.max(this.#freedUpToChange, history.start);
-    return this.#store.historyStart < end || (next < history.end && history.revisionOf(next) <= end);
+    const next = Math.max(this.#freedUpToHistoryPosition, history.start);
+    return this.#store.oldestChangeRevision < end || (next < history.end && history.revisionOf(next) <= end);
   }
 
   /** Frees one batch of the versions that are compacted and not pinned. Returns false if there are none. */
@@ -53,33 +56,35 @@ export class Reclaimer {
     const end = Math.min(this.#store.compactedRevision, this.#store.segments.pins.oldestRevision);
     if (!this.#hasUnfreedVersions(end)) return false;
     let left = this.#store.stepKeys;
-    for (; left > 0 && this.#store.historyStart < end; left--) {
+    for (; left > 0 && this.#store.oldestChangeRevision < end; left--) {
       const id = history.versionIdOf(history.start);
       history.dropOldest();
       this.#store.counts.compactedChanges += 1;
       this.freePreviousVersion(id);
-      if (!versions.isLive(id)) this.#freeDeletion(id);
+      if (!versions.versionHasValue(id)) this.#freeTombstone(id);
     }
-    this.#freedUpToChange = Math.max(this.#freedUpToChange, history.start);
+    this.#freedUpToHistoryPosition = Math.max(this.#freedUpToHistoryPosition, history.start);
     for (
       ;
-      left > 0 && this.#freedUpToChange < history.end && history.revisionOf(this.#freedUpToChange) <= end;
+      left > 0 &&
+      this.#freedUpToHistoryPosition < history.end &&
+      history.revisionOf(this.#freedUpToHistoryPosition) <= end;
       left--
     ) {
-      const id = history.versionIdOf(this.#freedUpToChange++);
-      const former = versions.get(id, PREVIOUS_ID_FIELD);
+      const id = history.versionIdOf(this.#freedUpToHistoryPosition++);
+      const former = versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
       // Free the replaced version, unless it was itself written in revision `end`. That happens if a key changed twice
       // in that revision, whose changes must all stay in the history.
-      if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION_FIELD) < end)
+      if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION_COLUMN) < end)
         this.freePreviousVersion(id);
     }
     return true;
   }
 
   freePreviousVersion(id: VersionId): void {
-    const former = this.#store.versions.get(id, PREVIOUS_ID_FIELD);
+    const former = this.#store.versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
     if (former === NO_VERSION) return;
-    this.#store.versions.set(id, PREVIOUS_ID_FIELD, NO_VERSION);
+    this.#store.versions.set(id, PREVIOUS_VERSION_ID_COLUMN, NO_VERSION);
     this.#freeVersion(former);
   }
 
@@ -87,8 +92,8 @@ export class Reclaimer {
    * Frees a tombstone and its key. Does nothing if the key was created again: the tombstone is then freed when that put
    * is compacted.
    */
-  #freeDeletion(id: VersionId): void {
-    const key = this.#store.versions.get(id, KEY_REF_FIELD);
+  #freeTombstone(id: VersionId): void {
+    const key = this.#store.versions.get(id, KEY_REF_COLUMN);
     const place = this.#store.index.seek(this.#store.keys.keyString(key));
     if (this.#store.index.versionFoundBySeek(place) !== id) return;
     this.#store.index.remove(place);
@@ -97,8 +102,8 @@ export class Reclaimer {
   }
 
   #freeVersion(id: VersionId): void {
-    this.#store.history.retainedBytes -= this.#store.segments.recordBytes(id);
-    this.#store.stamps.addReferences(this.#store.versions.getFloat64(id, MOD_REVISION_FIELD), -1);
+    this.#store.history.retainedBytes -= this.#store.segments.recordSizeInBytes(id);
+    this.#store.stamps.adjustStampBlockRefCount(this.#store.versions.getFloat64(id, MOD_REVISION_COLUMN), -1);
     this.#store.segments.markDead(id);
     this.#store.versions.free(id);
   }

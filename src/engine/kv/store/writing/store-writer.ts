@@ -6,19 +6,19 @@ import type { WorkBudget, Steps } from "../../steps.ts";
 import type { KeyDeleter } from "./deletions.ts";
 import type { IndexPosition } from "../index/key-index.ts";
 import type { KeyRef } from "../key-table.ts";
-import type { LostValue } from "../segment-set.ts";
+import type { FillerForLostValue } from "../segment-set.ts";
 import {
-  CREATE_REVISION_FIELD,
-  PREVIOUS_ID_FIELD,
-  KEY_REF_FIELD,
-  MOD_REVISION_FIELD,
+  CREATE_REVISION_COLUMN,
+  PREVIOUS_VERSION_ID_COLUMN,
+  KEY_REF_COLUMN,
+  MOD_REVISION_COLUMN,
   NO_VERSION,
-  CHANGE_NUMBER_FIELD,
-  KEY_VERSION_FIELD,
+  CHANGE_NUMBER_COLUMN,
+  VERSION_COUNTER_COLUMN,
   type VersionId,
 } from "../version-table.ts";
 import type { WritableStore } from "./writable-store.ts";
-import type { Reclaimer } from "./reclaimer.ts";
+import type { SpaceReclaimer } from "./reclaimer.ts";
 
 /** The numeric metadata of a key version. `version` is 0 for a deletion. */
 export type KeyVersionMetadata = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
@@ -26,7 +26,7 @@ export type KeyVersionMetadata = Pick<KeyVersion, "createRevision" | "modRevisio
 export class StoreWriter {
   readonly #store: WritableStore;
   readonly #keyDeleter: KeyDeleter;
-  readonly #reclaimer: Reclaimer;
+  readonly #spaceReclaimer: SpaceReclaimer;
   #revision: Revision = 1;
   #keyCount = 0;
   /** The number of keys after the changes of the running transaction. */
@@ -34,10 +34,10 @@ export class StoreWriter {
   /** How many changes the running transaction has made. */
   #txnChangeCount = 0;
 
-  constructor(store: WritableStore, deletions: KeyDeleter, reclaimer: Reclaimer) {
+  constructor(store: WritableStore, deletions: KeyDeleter, reclaimer: SpaceReclaimer) {
     this.#store = store;
     this.#keyDeleter = deletions;
-    this.#reclaimer = reclaimer;
+    this.#spaceReclaimer = reclaimer;
   }
 
   /** The revision of the last commit. */
@@ -51,25 +51,25 @@ export class StoreWriter {
   }
 
   /** The revision that the store would have if the running transaction committed now. */
-  get pendingRevision(): Revision {
+  get revisionIfCommitted(): Revision {
     return this.#revision + Number(this.#txnChangeCount > 0);
   }
 
   /** Sets a key in the next revision. Readers see the change only after `commit`. */
-  put(key: ByteString, value: ByteString | ByteRange | LostValue, lease: LeaseId): void {
+  put(key: ByteString, value: ByteString | ByteRange | FillerForLostValue, lease: LeaseId): void {
     const { versions } = this.#store;
     const place = this.#store.index.seek(key);
     const former = this.#store.index.versionFoundBySeek(place);
     const modRevision = this.#revision + 1;
-    const isNew = !versions.isLive(former);
-    const createRevision = isNew ? modRevision : versions.getFloat64(former, CREATE_REVISION_FIELD);
-    const version = isNew ? 1 : versions.getFloat64(former, KEY_VERSION_FIELD) + 1;
+    const isNew = !versions.versionHasValue(former);
+    const createRevision = isNew ? modRevision : versions.getFloat64(former, CREATE_REVISION_COLUMN);
+    const version = isNew ? 1 : versions.getFloat64(former, VERSION_COUNTER_COLUMN) + 1;
     const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
     this.#store.segments.append(id, value, false);
     this.#addToIndex(place, id, key, true);
     this.#txnChangeCount += 1;
     this.#store.counts.puts += 1;
-    this.#store.counts.putBytes += key.length + value.length;
+    this.#store.counts.totalBytesPut += key.length + value.length;
   }
 
   /**
@@ -78,14 +78,14 @@ export class StoreWriter {
    * put.
    */
   putWithoutHistory(key: ByteString, value: ByteString): void {
-    if (this.pendingRevision > 1) return this.put(key, value, NO_LEASE);
-    const id = this.restoreVersion(
+    if (this.revisionIfCommitted > 1) return this.put(key, value, NO_LEASE);
+    const id = this.addLoadedVersion(
       key,
       { createRevision: 1, modRevision: 1, version: 1, lease: NO_LEASE },
       value,
       false,
     );
-    this.#reclaimer.freePreviousVersion(id);
+    this.#spaceReclaimer.freePreviousVersion(id);
   }
 
   /** Deletes a range in the next revision. Calls `deleted` with each key's last version. The caller must `commit`. */
@@ -95,25 +95,26 @@ export class StoreWriter {
       const before = this.#txnChangeCount;
       const places: IndexPosition[] = [];
       rest = this.#store.index.visit(rest, pace.keysPerStep, false, (_, place) => places.push(place) > 0);
-      this.#deleteKeysAt(places, deleted);
+      this.#deleteKeysAtIndexPositions(places, deleted);
       if (isFirst && rest !== null) yield* this.#keyDeleter.beginRangeDeletion(rest, pace);
-      if (pace.spend(rest === null ? this.#txnChangeCount - before : pace.keysPerStep)) yield;
+      if (pace.chargeAndCheckExhausted(rest === null ? this.#txnChangeCount - before : pace.keysPerStep))
+        yield;
     }
     this.#keyDeleter.endRangeDeletion();
   }
 
   /** Deletes a single key or an empty range without the cost of a generator. Returns false for any other range. */
-  tryFastDelete(range: KeyRange, deleted: (former: VersionId) => void): boolean {
+  deleteIfSingleKeyOrEmpty(range: KeyRange, deleted: (former: VersionId) => void): boolean {
     const key = onlyKeyOf(range);
     if (key === null && this.#store.count(range) > 0) return false;
     this.#store.counts.deletes += 1;
-    if (key !== null && this.#store.index.latest(key) !== NO_VERSION)
-      this.#deleteKeysAt([this.#store.index.seek(key)], deleted);
+    if (key !== null && this.#store.index.latestVersionIdOfKey(key) !== NO_VERSION)
+      this.#deleteKeysAtIndexPositions([this.#store.index.seek(key)], deleted);
     return true;
   }
 
-  #deleteKeysAt(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
-    const count = this.#keyDeleter.deleteKeysAt(places, this.#revision + 1, deleted);
+  #deleteKeysAtIndexPositions(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
+    const count = this.#keyDeleter.deleteKeysAtIndexPositions(places, this.#revision + 1, deleted);
     this.#txnChangeCount += count;
     this.#keyCountAfterTxn -= count;
   }
@@ -124,7 +125,7 @@ export class StoreWriter {
    */
   commit(author: ByteString | null = null): void {
     if (this.#txnChangeCount > 0) this.#store.stamps.add(this.#revision + 1, this.#txnChangeCount, author);
-    this.#revision = this.pendingRevision;
+    this.#revision = this.revisionIfCommitted;
     this.#keyCount = this.#keyCountAfterTxn;
     this.#txnChangeCount = 0;
   }
@@ -134,7 +135,7 @@ export class StoreWriter {
    * history. Such versions must arrive in revision order, and after any older version of their key. If the value is
    * already on disk, `value` is a callback that records where it is.
    */
-  restoreVersion(
+  addLoadedVersion(
     key: ByteString,
     numbers: KeyVersionMetadata,
     value: ByteString | ByteRange | ((id: VersionId) => void),
@@ -145,7 +146,7 @@ export class StoreWriter {
     if (typeof value !== "function") this.#store.segments.append(id, value, !isChange);
     else value(id);
     this.#addToIndex(place, id, key, isChange);
-    this.#store.stamps.addReferences(numbers.modRevision, 1);
+    this.#store.stamps.adjustStampBlockRefCount(numbers.modRevision, 1);
     return id;
   }
 
@@ -153,7 +154,7 @@ export class StoreWriter {
    * Adds a key version to a store that is being loaded, without using or updating the key index. `former` is the key's
    * previous version.
    */
-  restoreUnindexed(
+  addLoadedVersionWithoutIndexing(
     former: VersionId,
     key: KeyRef,
     numbers: KeyVersionMetadata,
@@ -163,12 +164,12 @@ export class StoreWriter {
     const id = this.#newVersion(former, key, numbers);
     locate(id);
     this.#accountForNewVersion(id, null, isChange);
-    this.#store.stamps.addReferences(numbers.modRevision, 1);
+    this.#store.stamps.adjustStampBlockRefCount(numbers.modRevision, 1);
     return id;
   }
 
   /** Makes the restored versions visible. */
-  commitRestored(revision: Revision): void {
+  commitLoadedVersions(revision: Revision): void {
     this.#revision = revision;
     this.#keyCount = this.#keyCountAfterTxn;
   }
@@ -176,37 +177,38 @@ export class StoreWriter {
   #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: KeyVersionMetadata): VersionId {
     const { versions } = this.#store;
     const id = versions.allocate();
-    versions.setFloat64(id, MOD_REVISION_FIELD, numbers.modRevision);
-    versions.setFloat64(id, CREATE_REVISION_FIELD, numbers.createRevision);
-    versions.setFloat64(id, KEY_VERSION_FIELD, numbers.version);
+    versions.setFloat64(id, MOD_REVISION_COLUMN, numbers.modRevision);
+    versions.setFloat64(id, CREATE_REVISION_COLUMN, numbers.createRevision);
+    versions.setFloat64(id, VERSION_COUNTER_COLUMN, numbers.version);
     versions.setLease(id, numbers.lease);
-    if (typeof key === "number") versions.set(id, KEY_REF_FIELD, key);
+    if (typeof key === "number") versions.set(id, KEY_REF_COLUMN, key);
     else
       versions.set(
         id,
-        KEY_REF_FIELD,
-        former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY_REF_FIELD),
+        KEY_REF_COLUMN,
+        former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY_REF_COLUMN),
       );
-    versions.set(id, PREVIOUS_ID_FIELD, former);
-    versions.set(id, CHANGE_NUMBER_FIELD, this.#store.history.end);
+    versions.set(id, PREVIOUS_VERSION_ID_COLUMN, former);
+    versions.set(id, CHANGE_NUMBER_COLUMN, this.#store.history.end);
     return id;
   }
 
   /** Makes a version the latest one of its key. */
   #addToIndex(place: IndexPosition, id: VersionId, key: ByteString, isChange: boolean): void {
-    if (this.#store.versions.get(id, PREVIOUS_ID_FIELD) === NO_VERSION) this.#store.index.insert(place, id);
+    if (this.#store.versions.get(id, PREVIOUS_VERSION_ID_COLUMN) === NO_VERSION)
+      this.#store.index.insert(place, id);
     else this.#store.index.replace(place, id);
     this.#accountForNewVersion(id, key, isChange);
   }
 
   #accountForNewVersion(id: VersionId, key: ByteString | null, isChange: boolean): void {
     const { versions, history, segments } = this.#store;
-    const former = versions.get(id, PREVIOUS_ID_FIELD);
-    const isLive = versions.isLive(id);
-    const wasLive = versions.isLive(former);
+    const former = versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
+    const isLive = versions.versionHasValue(id);
+    const wasLive = versions.versionHasValue(former);
     if (isChange) history.add(id);
     history.retainedBytes +=
-      (isLive ? 0 : segments.recordBytes(id)) + (wasLive ? segments.recordBytes(former) : 0);
+      (isLive ? 0 : segments.recordSizeInBytes(id)) + (wasLive ? segments.recordSizeInBytes(former) : 0);
     this.#keyCountAfterTxn += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);

@@ -8,7 +8,7 @@
  *
  * An integer that does not fit into the first byte continues in the next bytes, 7 bits each, least significant first.
  */
-import { ConnectionError, ERROR } from "../frame.ts";
+import { ConnectionError, ERROR_CODE } from "../frame.ts";
 import { decodeHuffman } from "./huffman.ts";
 import { DEFAULT_TABLE_BYTES, HeaderField, HeaderTable } from "./header-table.ts";
 
@@ -119,5 +119,5 @@ export class HeaderDecoder {
 }
 
 function malformedBlockError(what: string): ConnectionError {
-  return new ConnectionError(ERROR.compression, `header block: ${what}`);
+  return new ConnectionError(ERROR_CODE.compression, `header block: ${what}`);
 }

@@ -10,7 +10,7 @@ const FORBIDDEN_HTTP1_HEADERS: ReadonlySet<string> = new Set([
 ]);
 
 const VALID_NAME = /^:?[!#$%&'*+\-.^_`|~0-9a-z]+$/;
-const INVALID_VALUE = /[\0\r\n]|[^\0-\xff]/;
+const INVALID_HEADER_VALUE_PATTERN = /[\0\r\n]|[^\0-\xff]/;
 
 /** One header field. Each character of its strings stands for one byte. */
 export class HeaderField {
@@ -28,7 +28,10 @@ export class HeaderField {
     this.value = value;
     this.isPseudo = known?.isPseudo ?? name.startsWith(":");
     this.hasValidName = known?.hasValidName ?? (VALID_NAME.test(name) && !FORBIDDEN_HTTP1_HEADERS.has(name));
-    this.isValid = this.hasValidName && !INVALID_VALUE.test(value) && (name !== "te" || value === "trailers");
+    this.isValid =
+      this.hasValidName &&
+      !INVALID_HEADER_VALUE_PATTERN.test(value) &&
+      (name !== "te" || value === "trailers");
   }
 
   /** The field's size for table and header limits (RFC 7541 §4.1). */

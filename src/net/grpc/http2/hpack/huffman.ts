@@ -1,5 +1,5 @@
 /** The Huffman code of HPACK (RFC 7541 §5.2 and appendix B). */
-import { ConnectionError, ERROR } from "../frame.ts";
+import { ConnectionError, ERROR_CODE } from "../frame.ts";
 
 const END_OF_STRING = 256;
 
@@ -77,5 +77,5 @@ export function decodeHuffman(bytes: Buffer, start: number, end: number): string
 }
 
 function huffmanError(what: string): ConnectionError {
-  return new ConnectionError(ERROR.compression, `Huffman code: ${what}`);
+  return new ConnectionError(ERROR_CODE.compression, `Huffman code: ${what}`);
 }

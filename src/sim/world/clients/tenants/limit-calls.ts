@@ -1,6 +1,6 @@
 /** Simulated client calls that set and list quotas and rate limits, and that exceed them on purpose. */
-import { prefixKeyRange, singleKey } from "../../../../engine/kv/key-range.ts";
-import { isQuota, LIMIT_MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
+import { prefixKeyRange, singleKeyRange } from "../../../../engine/kv/key-range.ts";
+import { isQuota, LIMIT_KINDS, type UsageLimit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS_RPC, REMOVE_LIMIT_RPC, SET_LIMIT_RPC } from "../../../../net/wire/limit-codec.ts";
 import { check } from "../../../checks/violation.ts";
 import { permissionsForOperation, expectedAuthVerdict } from "../../../model/rights.ts";
@@ -13,10 +13,10 @@ import { RANGE_WORKLOAD_KEYS } from "../random-operations.ts";
 import { quotaUsageAt } from "./limit-check.ts";
 import type { Tenant } from "./tenant.ts";
 import type { KvOperation } from "../../../../engine/kv/txn/transaction.ts";
-import { plainRangeOperation } from "../../../../net/requests/request-format.ts";
+import { rangeOperationWithDefaults } from "../../../../net/requests/request-format.ts";
 
 const CALLS_PER_BURST = 6;
-const BURST_VALUE_BYTES = 50;
+const VALUE_BYTES_PER_PUT = 50;
 /** A rate limiter's token bucket holds this many seconds' worth of tokens, which a burst can use at once. */
 const BURST_ALLOWANCE_SECONDS = 0.2;
 /**
@@ -36,20 +36,20 @@ export async function changeRandomLimit(client: DirectClient, user: string): Pro
   const keys = Math.max(0, quotaUsageAt(model, name, "keys", Infinity) + random.int(-1, 2));
   const bytes = Math.max(0, quotaUsageAt(model, name, "bytes", Infinity) + random.int(-20, 100));
   const calls = random.int(2, 8);
-  const rate = random.pick<Partial<Limit>>([
+  const rate = random.pick<Partial<UsageLimit>>([
     { writesPerSecond: calls },
     { readsPerSecond: calls },
-    { writeBytesPerSecond: calls * BURST_VALUE_BYTES },
-    { readBytesPerSecond: calls * BURST_VALUE_BYTES },
+    { writeBytesPerSecond: calls * VALUE_BYTES_PER_PUT },
+    { readBytesPerSecond: calls * VALUE_BYTES_PER_PUT },
   ]);
-  const measures = random.pick<Partial<Limit>>([
+  const measures = random.pick<Partial<UsageLimit>>([
     { keys },
     { bytes },
     { keys, bytes },
     rate,
     { ...rate, scope: "user", name: user },
   ]);
-  const limit: Limit = { scope: "prefix", name, isDryRun: random.chance(0.15), ...measures };
+  const limit: UsageLimit = { scope: "prefix", name, isDryRun: random.chance(0.15), ...measures };
   const [isRemoval, { index }] = [random.chance(0.2), model.currentState];
   const answer = await client.call(nativeRequest(isRemoval ? REMOVE_LIMIT_RPC : SET_LIMIT_RPC, limit), limit);
   const isDone = model
@@ -109,7 +109,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
  * Q3). The Puts also compete for the remaining quota.
  */
 export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
-  const { model, session } = tenant;
+  const { model, loginSession } = tenant;
   const { random, timeline, settings } = tenant.cluster;
   const server = tenant.pickServer();
   const { node } = server;
@@ -117,9 +117,12 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   const prefix = random.pick(["r/a", "r/b"]);
   const keys = random.shuffle(RANGE_WORKLOAD_KEYS.filter((key) => key.startsWith(prefix)));
   const operations = range(CALLS_PER_BURST).map((n) => {
-    const [key = prefix, value] = [keys[n], `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(BURST_VALUE_BYTES)];
-    const operation = isWrite ? plainPut({ key, value }) : plainRangeOperation(singleKey(key));
-    const never = { range: singleKey(key), field: "version", relation: "less", operand: 0 } as const;
+    const [key = prefix, value] = [
+      keys[n],
+      `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(VALUE_BYTES_PER_PUT),
+    ];
+    const operation = isWrite ? plainPut({ key, value }) : rangeOperationWithDefaults(singleKeyRange(key));
+    const never = { range: singleKeyRange(key), field: "version", relation: "less", operand: 0 } as const;
     return random.pick<KvOperation>([
       operation,
       { kind: "transaction", compare: [], success: [operation], failure: [] },
@@ -136,7 +139,7 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   // token valid again.
   const isCharged = points.every(
     (point) =>
-      expectedAuthVerdict(point, model.history, session, passed.flatMap(permissionsForOperation)) ===
+      expectedAuthVerdict(point, model.history, loginSession, passed.flatMap(permissionsForOperation)) ===
       "allowed",
   );
   if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
@@ -144,13 +147,13 @@ export async function checkBurstIsRateLimited(tenant: Tenant): Promise<void> {
   // it took from the others.
   const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRateLimit).length > 1);
   const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? RATE_CHECK_TOLERANCE_SECONDS : 0);
-  const user = points.every(({ authState }) => authState.isEnabled) ? session?.user : null;
+  const user = points.every(({ authState }) => authState.isEnabled) ? loginSession?.user : null;
   for (const limit of points[0].limits.filter(
     (each) => !each.isDryRun && model.currentState.limits.includes(each),
   )) {
     if (limit.scope === "user" ? limit.name !== user : !prefix.startsWith(limit.name)) continue;
     const { writesPerSecond, readsPerSecond = Infinity, writeBytesPerSecond = Infinity } = limit;
-    const rate = isWrite ? (writesPerSecond ?? writeBytesPerSecond / BURST_VALUE_BYTES) : readsPerSecond;
+    const rate = isWrite ? (writesPerSecond ?? writeBytesPerSecond / VALUE_BYTES_PER_PUT) : readsPerSecond;
     check("Limits", passed.length <= 1 + rate * (seconds + BURST_ALLOWANCE_SECONDS), () => {
       return `${passed.length} calls pass ${serializeLimits([limit])} in ${seconds} s`;
     });
@@ -170,7 +173,7 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
     .statesFrom(node?.appliedIndex ?? 0)[0]
     .limits.find((each) => each.scope === "prefix" && each.readBytesPerSecond && !each.isDryRun);
   if (limit === undefined) return;
-  const list = operationRequest(plainRangeOperation(prefixKeyRange("r/")));
+  const list = operationRequest(rangeOperationWithDefaults(prefixKeyRange("r/")));
   const [first, second] = [await root.call(list, {}, server), await root.call(list, {}, server)];
   if (
     !(first instanceof ProtoFields && second instanceof ProtoFields) ||
@@ -188,15 +191,13 @@ export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   );
 }
 
-function isEnforcedRateLimit(limit: Limit): boolean {
-  return (
-    !limit.isDryRun && LIMIT_MEASURES.some((measure) => !isQuota(measure) && limit[measure] !== undefined)
-  );
+function isEnforcedRateLimit(limit: UsageLimit): boolean {
+  return !limit.isDryRun && LIMIT_KINDS.some((measure) => !isQuota(measure) && limit[measure] !== undefined);
 }
 
-function serializeLimits(limits: readonly Limit[]): string {
+function serializeLimits(limits: readonly UsageLimit[]): string {
   return limits
-    .map((limit) => JSON.stringify(limit, ["scope", "name", "isDryRun", ...LIMIT_MEASURES]))
+    .map((limit) => JSON.stringify(limit, ["scope", "name", "isDryRun", ...LIMIT_KINDS]))
     .toSorted()
     .join();
 }

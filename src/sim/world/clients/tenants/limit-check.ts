@@ -1,12 +1,12 @@
 /** Checks that a limit refuses only the calls that it covers, and that no write exceeds a quota (rules Q1, Q2). */
 import { prefixKeyRange } from "../../../../engine/kv/key-range.ts";
-import { QUOTA_MEASURES, type Limit, type QuotaMeasure } from "../../../../engine/kv/limits.ts";
+import { QUOTA_KINDS, type UsageLimit, type QuotaKind } from "../../../../engine/kv/limits.ts";
 import type { LogIndex, Term } from "../../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import { flattenTxnOperations } from "../../../model/evaluation.ts";
 import { rangeContains } from "../../../model/key-history.ts";
-import type { ModelEntry, ModelSnapshot, StoreModel } from "../../../model/store-model.ts";
+import type { AppliedCommandWithState, ModelSnapshot, StoreModel } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
 import type { SimEtcdRequest } from "../etcd-messages.ts";
 import { requiredRights } from "./required-rights.ts";
@@ -26,7 +26,7 @@ const LIMIT_FIELD_BY_UNIT = {
 export function quotaUsageAt(
   { history }: StoreModel,
   prefix: string,
-  quota: QuotaMeasure,
+  quota: QuotaKind,
   revision: number,
 ): number {
   const pairs = history.rangeAt(prefixKeyRange(prefix), revision);
@@ -43,7 +43,10 @@ export class LimitChecker {
    * applied a limit, it records the end of the leader's log. Entries up to that position may have been proposed without
    * a quota check.
    */
-  readonly #enforcementStartByLimit = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
+  readonly #enforcementStartByLimit = new Map<
+    UsageLimit,
+    { readonly term: Term; readonly index: LogIndex }
+  >();
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
@@ -54,10 +57,10 @@ export class LimitChecker {
    * Records the quotas in force before a call. Returns a function that checks the call's response and log entries
    * against the limits.
    */
-  beginCall(
+  createCheckForCall(
     request: SimEtcdRequest,
     call: TenantCall,
-  ): (answer: unknown, callEntries: readonly ModelEntry[]) => void {
+  ): (answer: unknown, callEntries: readonly AppliedCommandWithState[]) => void {
     const model = this.#model;
     const leaders = this.#cluster.servers.flatMap(({ node }) =>
       node?.status().role === "leader" ? [node] : [],
@@ -95,9 +98,13 @@ export class LimitChecker {
    * Checks that an accepted write keeps the prefix within its quota. If the prefix was already over the quota, the
    * write must not increase its usage.
    */
-  #checkWithinQuota(limit: Limit, entry: ModelEntry, modelStates: readonly ModelSnapshot[]): void {
-    if (this.#dependsOnUncheckedPut(entry, modelStates[0]?.index ?? 0)) return;
-    for (const quota of QUOTA_MEASURES) {
+  #checkWithinQuota(
+    limit: UsageLimit,
+    entry: AppliedCommandWithState,
+    modelStates: readonly ModelSnapshot[],
+  ): void {
+    if (this.#dependsOnPutThatBypassedQuota(entry, modelStates[0]?.index ?? 0)) return;
+    for (const quota of QUOTA_KINDS) {
       const used = ({ revision }: ModelSnapshot): number =>
         quotaUsageAt(this.#model, limit.name, quota, revision);
       const after = used(entry);
@@ -116,7 +123,7 @@ export class LimitChecker {
    * Returns whether the entry's transaction compares a key that an unchecked Put wrote between index `after` and the
    * entry. An unchecked Put is one that bypassed the leader's quota check, which only the simulator can do.
    */
-  #dependsOnUncheckedPut(entry: ModelEntry, after: LogIndex): boolean {
+  #dependsOnPutThatBypassedQuota(entry: AppliedCommandWithState, after: LogIndex): boolean {
     const { comparedRanges } = effectOfAllBranches(entry.command);
     return this.#model.appliedEntries.some(
       ({ index, command }) =>
@@ -155,7 +162,7 @@ export class LimitChecker {
 function isRateRefusalJustified(
   message: string,
   asked: SimEtcdRequest,
-  { session }: TenantCall,
+  { loginSession }: TenantCall,
   { limits }: ModelSnapshot,
 ): boolean {
   const [, most, unit = "", scope, name = ""] = RATE_ERROR_PATTERN.exec(message) ?? [];
@@ -165,7 +172,7 @@ function isRateRefusalJustified(
   );
   const isCovered =
     scope === "user"
-      ? name === session?.user
+      ? name === loginSession?.user
       : ranges.some((range) => range.start.startsWith(name) || rangeContains(range, name));
   return (
     isCovered &&

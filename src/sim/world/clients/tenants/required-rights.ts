@@ -1,7 +1,7 @@
 /** The permissions that each request needs. This duplicates the table in net/methods.ts on purpose, to catch mistakes in it. */
 import { intersection, prefixKeyRange } from "../../../../engine/kv/key-range.ts";
 import { HISTORY_CHANGES_RPC } from "../../../../net/wire/history-codec.ts";
-import { CHILD_SIZES_RPC } from "../../../../net/wire/sizes-codec.ts";
+import { SIZES_UNDER_PREFIX_RPC } from "../../../../net/wire/sizes-codec.ts";
 import { isSerializable } from "../../../model/evaluation.ts";
 import { permissionsForOperation, permissionForKey, type ModelPermission } from "../../../model/rights.ts";
 import { ProtoFields, type SimEtcdRequest } from "../etcd-messages.ts";
@@ -24,11 +24,11 @@ const PERMISSIONS_BY_METHOD: Readonly<Record<string, (request: ProtoFields) => r
     LeaseTimeToLive: (request) =>
       request.integer(2) === 0 ? [] : [{ kind: "lease", access: "read", lease: request.bigInteger(1) }],
     LeaseLeases: () => [{ kind: "lease", access: "read", lease: null }],
-    Lock: (request) => lockPermissions(`${request.bytes(1)}/`, request.bigInteger(2)),
-    Campaign: (request) => lockPermissions(`${request.bytes(1)}/`, request.bigInteger(2)),
+    Lock: (request) => permissionsNeededToLock(`${request.bytes(1)}/`, request.bigInteger(2)),
+    Campaign: (request) => permissionsNeededToLock(`${request.bytes(1)}/`, request.bigInteger(2)),
     Proclaim: (request) =>
-      lockPermissions(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
-    Resign: (request) => lockPermissions(request.messages(1)[0]?.bytes(2) ?? ""),
+      permissionsNeededToLock(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
+    Resign: (request) => permissionsNeededToLock(request.messages(1)[0]?.bytes(2) ?? ""),
     Get: (request) => [permissionForKey("read", request.bytes(1))],
     Unlock: (request) => [permissionForKey("write", request.bytes(1))],
     Leader: (request) => [{ kind: "read", range: prefixKeyRange(`${request.bytes(1)}/`) }],
@@ -36,13 +36,13 @@ const PERMISSIONS_BY_METHOD: Readonly<Record<string, (request: ProtoFields) => r
       { kind: "readPart", range: HISTORY_CHANGES_RPC.requestDeserialize(encoded).range },
     ],
     Children: ({ encoded }) => {
-      const { prefix, range } = CHILD_SIZES_RPC.requestDeserialize(encoded);
+      const { prefix, range } = SIZES_UNDER_PREFIX_RPC.requestDeserialize(encoded);
       return [{ kind: "readPart", range: intersection(prefixKeyRange(prefix), range) }];
     },
   };
 
 /** The methods that a member authorizes against its local state, which may be stale. */
-const LOCALLY_AUTHORIZED_METHODS =
+const METHODS_USING_LOCAL_AUTH_STATE =
   /\/(Alarm|Defragment|Get|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
 
 export function requiredRights({ method, body, operation }: SimEtcdRequest): readonly ModelPermission[] {
@@ -50,11 +50,11 @@ export function requiredRights({ method, body, operation }: SimEtcdRequest): rea
   return PERMISSIONS_BY_METHOD[method.split("/")[1] ?? ""]?.(new ProtoFields(body)) ?? ROOT_ROLE_REQUIRED;
 }
 
-export function isAuthorizedLocally({ method, operation }: SimEtcdRequest): boolean {
-  return operation === undefined ? LOCALLY_AUTHORIZED_METHODS.test(method) : isSerializable(operation);
+export function usesLocalAuthState({ method, operation }: SimEtcdRequest): boolean {
+  return operation === undefined ? METHODS_USING_LOCAL_AUTH_STATE.test(method) : isSerializable(operation);
 }
 
-function lockPermissions(key: string, lease: bigint = 0n): readonly ModelPermission[] {
+function permissionsNeededToLock(key: string, lease: bigint = 0n): readonly ModelPermission[] {
   return [
     permissionForKey("read", key),
     permissionForKey("write", key),

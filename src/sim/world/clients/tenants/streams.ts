@@ -22,7 +22,7 @@ const WATCH_OPTIONS = {
  * Checks that the server ends the stream when the user loses read permission, and not before.
  */
 export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | null): void {
-  const { cluster, model, session } = tenant;
+  const { cluster, model, loginSession } = tenant;
   const range = watched ?? prefixKeyRange("queue/");
   if (isEmptyRange(range)) return;
   const asked =
@@ -36,12 +36,12 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
     expectedAuthVerdict(
       point,
       model.history,
-      session && { ...session, tokenEpoch: point.authState.tokenEpoch },
+      loginSession && { ...loginSession, tokenEpoch: point.authState.tokenEpoch },
       rights,
     ) === "allowed";
   const judge = (error: string, revision: number): void => {
     const [found, points] = [authVerdictFromError(error), model.statesFrom(caller.appliedIndexOnArrival)];
-    tenant.recordTraceEvent(`${asked.method}: ${found}`, { user: session?.user, range, revision });
+    tenant.recordTraceEvent(`${asked.method}: ${found}`, { user: loginSession?.user, range, revision });
     // A denial is correct if the user lacked permission at some point. It is also correct if authentication was
     // disabled at some point, because a stream opened at that time has no user.
     if (
@@ -57,7 +57,7 @@ export function checkStreamAuthorization(tenant: Tenant, watched: KeyRange | nul
         ? points.some((point) => point.revision >= revision && mayGoOn(point))
         : found !== "permission denied",
       () => {
-        return `${asked.method} by ${session?.user} at revision ${revision} is wrongly answered: ${found}`;
+        return `${asked.method} by ${loginSession?.user} at revision ${revision} is wrongly answered: ${found}`;
       },
     );
   };

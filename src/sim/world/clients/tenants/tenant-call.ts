@@ -3,29 +3,29 @@ import { check } from "../../../checks/violation.ts";
 import {
   TOKEN_LIFETIME_MS,
   expectedAuthVerdict,
-  type ModelLogin,
+  type ModelTokenCredentials,
   type ModelPermission,
   type AuthVerdict,
 } from "../../../model/rights.ts";
 import type { ModelSnapshot } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
-import type { TokenCaller } from "../etcd-call.ts";
+import type { TokenAuthenticatedCaller } from "../etcd-call.ts";
 
-export interface TenantSession extends ModelLogin {
+export interface LoginSession extends ModelTokenCredentials {
   readonly token: string;
   /** When the login request was sent. The token was issued between then and `loginAnsweredAtUs`. */
   readonly loginSentAtUs: number;
   readonly loginAnsweredAtUs: number;
 }
 
-export class TenantCall implements TokenCaller {
+export class TenantCall implements TokenAuthenticatedCaller {
   /**
    * A client address that only this call uses. Log entries record the client's address, so they can be traced back to
    * the call.
    */
   readonly address: string;
   readonly token: string | null;
-  readonly session: TenantSession | null;
+  readonly loginSession: LoginSession | null;
   /** The server's applied index when the request arrived. */
   appliedIndexOnArrival = 0;
   readonly #cluster: SimCluster;
@@ -33,14 +33,14 @@ export class TenantCall implements TokenCaller {
 
   constructor({
     cluster,
-    session,
+    loginSession,
   }: {
     readonly cluster: SimCluster;
-    readonly session: TenantSession | null;
+    readonly loginSession: LoginSession | null;
   }) {
     this.address = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
-    this.token = session?.token ?? null;
-    this.session = session;
+    this.token = loginSession?.token ?? null;
+    this.loginSession = loginSession;
     this.#cluster = cluster;
     this.#sentAtUs = cluster.timeline.nowUs;
   }
@@ -59,16 +59,16 @@ export class TenantCall implements TokenCaller {
     modelStates: readonly ModelSnapshot[],
     rights: readonly ModelPermission[],
   ): void {
-    const { session } = this;
+    const { loginSession } = this;
     const { timeline, settings, checks } = this.#cluster;
     const slackMs = settings.clockDrift > 0 ? Infinity : 2;
     const mayBeValid =
-      !session || (this.#sentAtUs - session.loginAnsweredAtUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
+      !loginSession || (this.#sentAtUs - loginSession.loginAnsweredAtUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
     const mayBeExpired =
-      session && (timeline.nowUs - session.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
+      loginSession && (timeline.nowUs - loginSession.loginSentAtUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
     const logins = [
-      ...(mayBeValid ? [session] : []),
-      ...(mayBeExpired ? [{ ...session, tokenEpoch: -1 }] : []),
+      ...(mayBeValid ? [loginSession] : []),
+      ...(mayBeExpired ? [{ ...loginSession, tokenEpoch: -1 }] : []),
     ];
     const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
       logins.map((login) =>
@@ -78,7 +78,7 @@ export class TenantCall implements TokenCaller {
       "Rights",
       modelStates.some((point) => verdictsAt(point).includes(found)),
       () => {
-        return `${what} by ${session?.user ?? "nobody"}: ${found}, instead of ${[...new Set(modelStates.flatMap(verdictsAt))].join(" or ")}`;
+        return `${what} by ${loginSession?.user ?? "nobody"}: ${found}, instead of ${[...new Set(modelStates.flatMap(verdictsAt))].join(" or ")}`;
       },
     );
   }

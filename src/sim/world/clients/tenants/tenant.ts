@@ -8,11 +8,11 @@ import type { AuthVerdict } from "../../../model/rights.ts";
 import type { StoreModel } from "../../../model/store-model.ts";
 import type { SimServer } from "../../server.ts";
 import { DirectClient } from "../direct-client.ts";
-import { predictableErrorMessage } from "../etcd-call.ts";
+import { errorMessageUnlessFaultInduced } from "../etcd-call.ts";
 import { ProtoFields, etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitChecker } from "./limit-check.ts";
-import { isAuthorizedLocally, requiredRights } from "./required-rights.ts";
-import { type TenantSession, TenantCall } from "./tenant-call.ts";
+import { usesLocalAuthState, requiredRights } from "./required-rights.ts";
+import { type LoginSession, TenantCall } from "./tenant-call.ts";
 
 /** Classifies an error message as an authorization result. An error unrelated to authorization counts as "allowed". */
 export function authVerdictFromError(error: string): AuthVerdict {
@@ -22,7 +22,7 @@ export function authVerdictFromError(error: string): AuthVerdict {
 }
 
 export class Tenant extends DirectClient {
-  session: TenantSession | null = null;
+  loginSession: LoginSession | null = null;
   /** Whether the client must log in, because it has no token yet or a server has rejected its token. */
   needsLogin = true;
   readonly model: StoreModel = this.cluster.checks.stateMachineChecker.model;
@@ -33,7 +33,7 @@ export class Tenant extends DirectClient {
     const [sentUs, { index }] = [timeline.nowUs, this.model.currentState];
     const asked = etcdRequest("Auth/Authenticate", [1, user], [2, password]);
     const answer = await super.call(asked, { user, password }, this.pickServer(), new TenantCall(this));
-    const found = answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && "a token";
+    const found = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "a token";
     const states = this.model.statesFrom(index).map(({ authState }) => authState);
     const possible = states.map(({ isEnabled, passwords }): string => {
       if (!isEnabled) return "authentication is not enabled";
@@ -50,7 +50,7 @@ export class Tenant extends DirectClient {
       states.some((each) => !each.isEnabled || each.tokenEpoch !== tokenEpoch)
     )
       return;
-    this.session = {
+    this.loginSession = {
       user,
       password,
       tokenEpoch,
@@ -71,15 +71,15 @@ export class Tenant extends DirectClient {
     server: SimServer = this.pickServer(),
   ): Promise<ProtoFields | GrpcError | null> {
     const [call, { index }, { method }] = [new TenantCall(this), this.model.currentState, asked];
-    const checkLimits = this.#limitChecker.beginCall(asked, call);
-    const answer = await super.call(asked, { user: call.session?.user, ...detail }, server, call);
+    const checkLimits = this.#limitChecker.createCheckForCall(asked, call);
+    const answer = await super.call(asked, { user: call.loginSession?.user, ...detail }, server, call);
     const [, ...entries] = this.model.statesFrom(index);
     const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.address);
     checkLimits(answer, own);
-    const error = answer instanceof GrpcError ? predictableErrorMessage(answer) : answer && "";
+    const error = answer instanceof GrpcError ? errorMessageUnlessFaultInduced(answer) : answer && "";
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = authVerdictFromError(error ?? "");
-    const points = this.model.statesFrom(isAuthorizedLocally(asked) ? call.appliedIndexOnArrival : index);
+    const points = this.model.statesFrom(usesLocalAuthState(asked) ? call.appliedIndexOnArrival : index);
     // The two APIs report a missing token differently. Map RaftKV's "needs the user root" to etcd's "user name is
     // empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;
@@ -101,10 +101,14 @@ export class Tenant extends DirectClient {
       const user = command.author?.split(" ")[1];
       const isNamed =
         command.kind === "auth" ||
-        user === call.session?.user ||
+        user === call.loginSession?.user ||
         (user === undefined && points.some(({ authState }) => !authState.isEnabled));
       check("Rights", found === "allowed", () => `${method} is refused, and is in the log`);
-      check("Stamps", isNamed, () => `${method} by ${call.session?.user} has the author ${command.author}`);
+      check(
+        "Stamps",
+        isNamed,
+        () => `${method} by ${call.loginSession?.user} has the author ${command.author}`,
+      );
     }
     const isWrite = /\/(Put|DeleteRange|LeaseGrant)$/.test(method) && answer instanceof ProtoFields;
     check(

@@ -10,7 +10,7 @@ import { checkAuthQuery } from "../administrator.ts";
 import { queryElectionLeader, runLockContender } from "../contender.ts";
 import { DirectClient } from "../direct-client.ts";
 import { etcdRequest, type SimEtcdRequest } from "../etcd-messages.ts";
-import { queryHistoryOrSizes } from "../history-calls.ts";
+import { queryHistoryOrPrefixSizes } from "../history-calls.ts";
 import { sendAndCheckOperation, sendAndCheckWrite } from "../checked-calls.ts";
 import { grantWithAutoId, listLeases, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
@@ -38,7 +38,7 @@ const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
 
 const UNKNOWN_MEMBER = 999;
 /** Requests that have no effect on the data. They are sent only to check the server's authorization decision. */
-const AUTH_CHECK_REQUESTS: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
+const NO_OP_REQUESTS_TO_TEST_AUTH: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
   etcdRequest("Cluster/MemberList"),
   etcdRequest("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
   etcdRequest("Maintenance/Alarm", [1, 2], [2, UNKNOWN_MEMBER], [3, 1]),
@@ -67,7 +67,7 @@ async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void
   const { cluster } = root;
   const { random, fail } = cluster;
   while (await root.sleep(random.int(1, maxPauseUs))) {
-    for (const change of remainingAuthSetup(cluster))
+    for (const change of authChangesStillNeeded(cluster))
       sendAndCheckWrite(root, { kind: "auth", change }).catch(fail);
     if (random.chance(0.6))
       sendAndCheckWrite(root, { kind: "auth", change: randomAuthChange(cluster) }).catch(fail);
@@ -82,7 +82,7 @@ async function runRootUser(root: DirectClient, maxPauseUs: number): Promise<void
  * Yields the auth changes that the setup still needs: creating users and roles, granting permissions, and enabling
  * authentication.
  */
-function* remainingAuthSetup({ random, checks }: SimCluster): Generator<AuthChange> {
+function* authChangesStillNeeded({ random, checks }: SimCluster): Generator<AuthChange> {
   const { isEnabled, rolesByUser, permissionsByRole } =
     checks.stateMachineChecker.model.currentState.authState;
   for (const user of ["root", ...USERS]) {
@@ -102,7 +102,10 @@ function randomAuthChange(cluster: SimCluster): AuthChange {
   const [user, role] = [random.pick(USERS), random.pick(USERS)];
   const held =
     checks.stateMachineChecker.model.currentState.authState.permissionsByRole.get(role)?.values() ?? [];
-  const keys = random.pick([new RandomOperations(cluster).anyKeyRange(), ...held.map((each) => each.range)]);
+  const keys = random.pick([
+    new RandomOperations(cluster).randomKeyRange(),
+    ...held.map((each) => each.range),
+  ]);
   if (random.chance(0.7) && !isEmptyRange(keys)) {
     return random.chance(0.3)
       ? { kind: "revokePermission", role, range: keys }
@@ -130,7 +133,7 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
       () => queryLeaseTtlAndCheck(tenant, anyLease()),
       () => listLeases(tenant),
       () => sendAndCheckWrite(tenant, { kind: "revokeLease", lease: anyLease() }),
-      () => sendAndCheckWrite(tenant, { kind: "compact", revision: operations.revision() }),
+      () => sendAndCheckWrite(tenant, { kind: "compact", revision: operations.randomRevision() }),
       () => sendAndCheckWrite(tenant, { kind: "auth", change: randomAuthChange(cluster) }),
       () => checkAuthQuery(tenant, random.pick(USERS)),
       () => changeRandomLimit(tenant, random.pick(USERS)),
@@ -144,13 +147,13 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
     rare,
     () => sendRandomRead(tenant, operations),
     () => sendRandomWrite(tenant, operations),
-    () => sendAndCheckOperation(tenant, operations.put()),
-    () => queryHistoryOrSizes(tenant, () => tenant.session?.user ?? ""),
-    () => tenant.call(random.pick(AUTH_CHECK_REQUESTS), {}),
+    () => sendAndCheckOperation(tenant, operations.randomPut()),
+    () => queryHistoryOrPrefixSizes(tenant, () => tenant.loginSession?.user ?? ""),
+    () => tenant.call(random.pick(NO_OP_REQUESTS_TO_TEST_AUTH), {}),
     async () =>
       random.chance(0.5)
         ? checkBurstIsRateLimited(tenant)
-        : checkStreamAuthorization(tenant, random.chance(0.2) ? null : operations.anyKeyRange()),
+        : checkStreamAuthorization(tenant, random.chance(0.2) ? null : operations.randomKeyRange()),
   ] as const;
   // Do not await the calls, so that a lost message does not stall the tenant until its timeout.
   while (await tenant.sleep(random.int(1, maxPauseUs))) {
@@ -164,15 +167,15 @@ async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
  * password, discards its token, or corrupts the token's signature.
  */
 async function changeCredentialsRandomly(tenant: Tenant): Promise<void> {
-  const { model, session } = tenant;
+  const { model, loginSession } = tenant;
   const { random } = tenant.cluster;
   const user = random.pick([...USERS, ...USERS, ...USERS, "root"]);
   const { passwords } = random.chance(0.9)
     ? model.currentState.authState
     : random.pick([model.currentState.authState, ...model.authStateHistory]);
-  if (session === null || random.chance(0.85)) return tenant.logIn(user, passwords.get(user) ?? "wrong");
-  tenant.session = random.pick([
+  if (loginSession === null || random.chance(0.85)) return tenant.logIn(user, passwords.get(user) ?? "wrong");
+  tenant.loginSession = random.pick([
     null,
-    { ...session, tokenEpoch: -1, token: `${session.token.slice(0, -1)}!` },
+    { ...loginSession, tokenEpoch: -1, token: `${loginSession.token.slice(0, -1)}!` },
   ]);
 }
