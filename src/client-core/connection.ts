@@ -1,8 +1,9 @@
 /**
  * Sends calls to a member that can serve them. All calls use one endpoint, until it fails, hangs or loses its leader.
  *
- * Reads are retried until they are answered. Writes to RaftKV are retried with the same ids, so the cluster applies
- * them once. etcd has no such ids, so a write to etcd is retried only if it certainly had no effect.
+ * Reads are retried until they are answered. A write to RaftKV carries retry ids, which identify it in every attempt,
+ * so the cluster applies it once. etcd has no retry ids, so a write to etcd is retried only if it certainly had no
+ * effect.
  *
  * Example: member A commits write 7 at revision 40, and crashes before it answers. The client sends write 7 to member
  * B, which recognises it and answers with revision 40. With etcd, the call would reject with "unknownOutcome".
@@ -34,9 +35,12 @@ import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
 
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
 /**
- * A rate-limited call is retried only if enough time remains: `factor` times the last attempt's duration, clamped to
- * these bounds. The server delays such a call, and refuses it only when a third of its timeout or 2 s remains. With
- * less time, the refusal could arrive after the deadline, and the client would not know whether the call took effect.
+ * The server holds a rate-limited call, and refuses it shortly before the deadline, leaving a third of the timeout or 2
+ * s for the reply. If a retry has a very short timeout, the refusal can arrive too late, and the client cannot know
+ * whether the call took effect.
+ *
+ * The client therefore retries only if the time left is at least `factor` times the last attempt's duration, clamped to
+ * `minMs` and `maxMs`. For example, an attempt of 50 ms is retried only if 1 s is left.
  */
 const TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
@@ -75,7 +79,10 @@ interface CallState {
 }
 
 export class FailoverConnection {
-  /** Watches that are still fetching their start revision. New writes wait, or such a watch could start after them. */
+  /**
+   * Watches that are still fetching their start revision. New writes wait for them, so that a watch cannot miss a write
+   * that the program made after creating the watch.
+   */
   readonly pendingWatchStarts = new Set<Promise<unknown>>();
   readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
@@ -99,9 +106,12 @@ export class FailoverConnection {
   readonly #replacementDetector: ClusterReplacementDetector;
   #clusterReplacedController = new AbortController();
   #nextClusterConnection: FailoverConnection | null = null;
-  /** The connection to the first cluster. From it, `#nextClusterConnection` links lead to each replacement cluster in turn. */
+  /** The head of a list that is linked by `#nextClusterConnection`: the original cluster, then each replacement. */
   #firstClusterConnection: FailoverConnection = this;
-  /** Whether to log in before the next call. Without a token, the call would run as the client certificate's user. */
+  /**
+   * Whether to log in before the next call. A call without a token could succeed as the wrong user: the one in the
+   * client certificate, instead of the configured account.
+   */
   #needsLogin = false;
 
   constructor(settings: FailoverSettings) {
@@ -222,7 +232,10 @@ export class FailoverConnection {
     this.#picker.lastChosen?.abandon();
   }
 
-  /** Connects briefly to learn the endpoint's cluster: from `retryScope` for RaftKV, and from the cluster id for etcd. */
+  /**
+   * Connects briefly to learn the endpoint's cluster id. RaftKV reports the id as `retryScope` when the endpoint opens.
+   * etcd does not, so its id is read from the header of a response.
+   */
   async #identifyCluster(endpoint: Endpoint): Promise<void> {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
@@ -350,7 +363,8 @@ export class FailoverConnection {
     if (this.#login === null) return headers;
     const { token, pendingLogin } = this.#login;
     if (token !== null) return { ...headers, token };
-    // While a login is in flight, omit any token that the CLI supplied: etcd refuses a login with an expired token.
+    // The CLI may have put a token of its own into `headers`. Omit it during a login, because it may have expired, and
+    // etcd refuses a login that carries an expired token.
     const { token: _, ...others } = headers;
     return pendingLogin === null ? headers : others;
   }
@@ -445,8 +459,8 @@ export class FailoverConnection {
   }
 
   /**
-   * Polls until the original cluster answers again. The cluster that seemed to replace it may be an unrelated one that
-   * used its address during an outage. An idle program makes no other calls that would reveal this.
+   * Polls until the original cluster answers again. It may only be down, while an unrelated cluster uses one of its
+   * addresses. Without polling, a program that makes no calls would never notice that the original cluster is back.
    */
   async #pollForOldCluster(signal: AbortSignal): Promise<void> {
     for (let polls = 1; ; polls++) {
@@ -459,7 +473,7 @@ export class FailoverConnection {
     }
   }
 
-  /** Closes all successor connections, because this connection's cluster is back and serves the calls again. */
+  /** Called when this connection's cluster answers. Closes the connections to any clusters that had replaced it. */
   #closeNewClusterConnection(): void {
     const successor = this.#nextClusterConnection;
     if (successor === null) return;

@@ -1,6 +1,6 @@
 /**
- * Archives one cluster into one folder, until the cluster is replaced or its log diverges from the archived log. These
- * tasks run concurrently, so that uploading a large snapshot does not delay the log entries:
+ * Archives one cluster into one folder, until the cluster is replaced or its log diverges from the archived log. The
+ * tasks below run concurrently, so that uploading a large snapshot does not delay the log entries:
  * - Read the log into a bounded queue (log-reader.ts), and upload that queue (log-queue.ts).
  * - List the folder to find where to resume (continuation.ts), and to detect lost objects (folder-watch.ts).
  * - Store base snapshots, state hashes (hash-schedule.ts), and markers for idle periods (quiet-notes.ts).
@@ -53,7 +53,10 @@ const FALL_BACK_TO_LEADER_AFTER_MS = 300;
 const FINAL_PROGRESS_TIMEOUT_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const CLUSTER_UNREACHABLE_AFTER_MS = 1000;
-/** A new agent marks its progress reports as unsure for this long, or until its first test restore ends. */
+/**
+ * A new agent has not verified the archive yet, so its reports set `isUnsure`. It stops doing that when its first test
+ * restore ends, or after this long.
+ */
 const FIRST_RESTORE_TEST_WAIT_MS = 3000;
 
 export class ClusterBackupTask {
@@ -70,23 +73,38 @@ export class ClusterBackupTask {
   readonly #listingFailures: FailureLog;
   readonly #uploadFailures: FailureLog;
   readonly #startMs: number;
-  /** Identifies the archive folder that this backup writes to. `branch` is set after the archive is first listed. */
+  /**
+   * Identifies the archive folder that this backup writes to. Its `branch`, which numbers the histories of one cluster,
+   * is unset until the archive has been listed.
+   */
   #historyName: HistoryName;
-  /** The newest base snapshot after which all log entries are archived or queued, or null if there is none. */
+  /**
+   * The name of the newest usable base snapshot, or null if there is none. A base is usable if every later log entry
+   * that the agent has read is archived or queued for upload.
+   */
   #latestBaseName: string | null = null;
-  /** The last log index that the archive can restore. Used only while `#latestBaseName` is null. */
+  /**
+   * The last log index that the archive can restore after a gap in its log. It is reported as the progress until a new
+   * base is stored.
+   */
   #lastRestorableIndex: LogIndex = 0;
-  /** The agent has read the log without gaps since this index. A new base must not be older, or a gap would follow it. */
+  /**
+   * The agent has read every log entry after this index. A new base must be at this index or later, because a restore
+   * needs all entries that follow the base.
+   */
   #gaplessSinceIndex: LogIndex = 0;
   #isBaseDue = false;
   /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
   #relistAtUploadedBytes = 0;
-  /** When the last complete listing began. */
+  /** The start time of the last successful listing of the archive folder. */
   #lastListingAtMs = -Infinity;
-  /** `finish` waits for a listing of the archive folder that begins at this time or later. */
+  /** When `finish` asked for a new listing of the archive folder. A listing that began earlier does not count. */
   #listingRequestedAtMs = -Infinity;
 
-  /** `refuted` is the set of archive folders whose log has diverged from the cluster's. This backup may add its folder. */
+  /**
+   * `refuted` holds the archive folders whose log has diverged from the cluster's. If `run` finds a checksum mismatch,
+   * it adds this backup's folder to the set.
+   */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
     this.#historyName = { clusterId };
@@ -109,7 +127,10 @@ export class ClusterBackupTask {
     this.#idleMarkerWriter = new IdleMarkerWriter(parts, this.#condition, this.#uploadQueue, this.#logReader);
   }
 
-  /** The archive can restore every write up to this entry. */
+  /**
+   * The archive holds every write up to this log index. It is 0 if the archive cannot be relied on: it is damaged, it
+   * cannot be listed, or the cluster has another history now.
+   */
   get archivedIndex(): LogIndex {
     if (
       this.#logReader.successorClusterId !== null ||
@@ -124,7 +145,8 @@ export class ClusterBackupTask {
 
   get #isProgressUncertain(): boolean {
     const nowMs = this.#parts.clock.nowMs();
-    // While no member answers, the agent cannot rule out that the cluster restarted from files older than the archive.
+    // A cluster that does not answer may be restarting from old files, so its log may no longer match the archive. The
+    // agent cannot check that until a member answers.
     const isUnconfirmed =
       this.#archiveFault === null && nowMs > this.#logReader.lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
     return (
@@ -149,8 +171,9 @@ export class ClusterBackupTask {
   }
 
   /**
-   * Runs the backup. Resolves to the id of the cluster that has replaced this one (the same id if only the history has
-   * diverged), or to null after `abort`. Rejects with RaftKvError after a permanent error.
+   * Runs the backup, and resolves to the id of the cluster to archive next. That is a new id if the cluster was
+   * replaced, or the same id if its log has diverged from the archive. Resolves to null after `abort`. Rejects with
+   * RaftKvError after a permanent error.
    */
   async run(): Promise<string | null> {
     const reader = this.#logReader;
@@ -205,7 +228,7 @@ export class ClusterBackupTask {
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
-  /** Uploads the entries that were read, however long that takes, and ends. */
+  /** Uploads the entries that were already read, however long that takes. Then stops the backup. */
   async drain(): Promise<void> {
     const [reader, base] = [this.#logReader, this.#latestBaseName];
     await waitForQueuedUploads(this.#uploadQueue, this.#condition, {
@@ -355,11 +378,13 @@ export class ClusterBackupTask {
       this.#uploadQueue.awaitsVolumeRemount = true;
       return reader.stopReading();
     }
-    // Another agent may have archived newer entries. Refresh the lineage before concluding that the logs diverge.
+    // Another agent may have archived entries that this agent has not read yet, which can look like divergence. Fetch
+    // the cluster's current lineage, and compare again.
     if (hasDivergedObjects(folder, reader.lineage))
       reader.advanceLineage(await readUpToDateLogPosition(await this.#waitForSource(), clusterId));
     if (hasDivergedObjects(folder, reader.lineage)) {
-      // Drop the queued entries. The cluster still has them, so the next backup archives them in its new folder.
+      // Drop the queued entries, which the cluster still has. The agent will start a new `ClusterBackupTask`, which
+      // archives them in another folder.
       reader.continueAt(0, 0);
       return reader.stopReading();
     }
@@ -377,7 +402,10 @@ export class ClusterBackupTask {
     );
   }
 
-  /** Schedules a base snapshot if objects are lost or the log is large. Read the last three arguments before listing. */
+  /**
+   * Schedules a base snapshot if a listing of the folder shows lost objects or a large log. Uploads continue during a
+   * listing, so `base`, `neededIndex` and `uploadedBytes` must be the values from before the listing began.
+   */
   #scheduleBaseSnapshot(
     { clusterId, spans }: ArchivedHistory,
     base: string | null,
@@ -531,7 +559,8 @@ export class ClusterBackupTask {
     };
     const { source, lastReadAtMs } = this.#logReader;
     if (source === null) return;
-    // If no member serves the log, report to all members. After a quorum loss, each compares its log with the archive.
+    // If no member serves the log, the cluster may have lost its quorum. Send the report directly to every member, so
+    // that each can tell whether the archive has entries that its own log lacks.
     const isUnserved = report.isUnsure && clock.nowMs() > lastReadAtMs + CLUSTER_UNREACHABLE_AFTER_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sourceMembers.all : []);
   }

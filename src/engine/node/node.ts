@@ -143,8 +143,9 @@ export class Node {
       },
       () => {
         this.#stepRaft((raft) => raft.handleProcessPause());
-        // Leave idle mode after a process pause. An idle node sleeps for several ticks at a time, and a pause discards
-        // all ticks of that sleep. An idle node that is paused often would thus lose most of its ticks.
+        // An idle node sets one timer for several ticks. If the process is paused, that timer fires late, and the
+        // ticker discards all of those ticks. Mark the node as busy, so that it sets a timer for each tick, and
+        // frequent pauses do not cost it most of its ticks.
         this.#housekeepingSchedule.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
@@ -328,12 +329,16 @@ export class Node {
 
   #tickCore(): void {
     const hasEffects = this.#raft.tick();
-    // The core emits no event if it loses its leader and cannot campaign, so request housekeeping here.
+    // Housekeeping must run when the leader is lost. An event from the core normally triggers it, but a core that
+    // cannot campaign emits no event.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
     if (this.#housekeepingSchedule.tick() || hasEffects) this.requestTurn();
   }
 
-  /** Returns how many ticks an idle node may sleep. A follower wakes early, so that a late timer starts no election. */
+  /**
+   * Returns how many ticks the node may sleep. The timer can fire up to `lateTicks` late, and the extra ticks could
+   * push a follower past its election timeout. A follower therefore sleeps `lateTicks` less.
+   */
   #ticksToSleep(lateTicks: number): number {
     if (!this.#housekeepingSchedule.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;

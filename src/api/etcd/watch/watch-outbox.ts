@@ -27,7 +27,7 @@ export class WatchOutbox implements Task {
     else if (this.#jobs.push({ job, pin }) === 1) this.#runWhenWritable();
   }
 
-  /** Resolves when the jobs so far are done and the client can receive more. Rejects when the call has failed. */
+  /** Resolves when all jobs that are already queued have run, and the client can receive more. Rejects if the gRPC call fails. */
   async untilDrained(): Promise<void> {
     const { signal } = this.#stream;
     if (!this.isEmpty && !signal.aborted) {

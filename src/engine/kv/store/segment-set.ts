@@ -32,7 +32,10 @@ import {
 } from "./version-table.ts";
 import { chooseSegmentForGc, type GcVictim } from "./victim-choice.ts";
 
-/** Segments are capped because offsets have 32 bits, and a changed segment is sent to a follower in full. */
+/**
+ * A segment's size is limited for two reasons. Offsets have 32 bits. And if a follower's copy of a segment differs at
+ * all, a snapshot transfer sends the whole segment.
+ */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
 /** Values of at least this fraction of `chunkBytes` are written straight from their log entry, without a copy. */
@@ -42,7 +45,10 @@ const MIN_ZERO_COPY_SIZE_IN_CHUNKS = 1 / 8;
 const MAX_RECORDS_PER_DAMAGE_SCAN = 512;
 const MAX_BYTES_PER_DAMAGE_SCAN = 2 * 1024 * 1024;
 
-/** Filler bytes for a value that no member has. They fail the original value's checksum, so they are never served. */
+/**
+ * Bytes that stand in for a damaged value when no member has an intact copy. They fail the original value's checksum,
+ * so they are never served.
+ */
 export interface FillerForLostValue extends ByteRange {
   readonly lost: DamagedValueError;
 }
@@ -59,13 +65,16 @@ export class SegmentSet {
   /** All segments by handle. Those that hold the change history are in revision order. */
   #segments = new Map<number, KeyValueSegment>();
   #nextSegmentHandle = 0;
-  /** The segments being appended to: one for new changes, and one for versions older than the history. */
+  /**
+   * The handles of the two segments being appended to. One receives new writes. The other receives key versions from
+   * compacted revisions that are still live, for example when garbage collection moves them.
+   */
   #activeSegmentForNewChanges = -1;
   #activeSegmentForOldVersions = -1;
   #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #segmentsAwaitingClose: KeyValueSegment[] = [];
-  /** The version at which `#scanForDamage` last started. Prevents scanning the same records again. */
+  /** The key version in the first record that `#scanForDamage` last read. A second scan from that record is skipped. */
   #firstVersionOfLastDamageScan: VersionId = NO_VERSION;
   #totalBytes = 0;
   #liveBytes = 0;
@@ -88,12 +97,12 @@ export class SegmentSet {
     return this.#liveBytes;
   }
 
-  /** The size of all segments that were collected so far. Their files are deleted after the next checkpoint. */
+  /** The total size of the segments that garbage collection has removed. Their files are deleted after the next checkpoint. */
   get garbageCollectedBytes(): number {
     return this.#garbageCollectedBytes;
   }
 
-  /** Returns all segments: first those that predate the history, then the others in revision order. */
+  /** Returns all segments: first those for key versions from compacted revisions, then the others in revision order. */
   all(): readonly KeyValueSegment[] {
     return [...this.#segments.values()].toSorted(
       (a, b) => Number(b.predatesRetainedHistory) - Number(a.predatesRetainedHistory),
@@ -216,13 +225,19 @@ export class SegmentSet {
     this.#appendRecord(segment, handle, id, offset);
   }
 
-  /** Reserves a segment at the current end of the history, for records that will be written later. Returns its handle. */
+  /**
+   * Adds an empty segment after all existing ones, and returns its handle. It keeps a place in the revision order for
+   * records that will be written later.
+   */
   addSegmentForDeferredWrites(): number {
     this.seal(this.#activeSegmentForNewChanges);
     return this.registerSegment(new KeyValueSegment(false));
   }
 
-  /** Calls `write` to append tombstones to segment `reserved`, or to the active one if null. Returns the handle used. */
+  /**
+   * Calls `write` to append tombstones to a segment, and returns that segment's handle. `reserved` is a handle from
+   * `addSegmentForDeferredWrites`, or null to use the active segment.
+   */
   appendTombstones(
     reserved: number | null,
     write: (segment: KeyValueSegment, handle: number) => void,
@@ -282,9 +297,9 @@ export class SegmentSet {
   }
 
   /**
-   * Runs one step of garbage collection, which moves about a chunk of live records out of a segment. Changes from
-   * `historyStart` on keep their order. Returns false if there is nothing to collect, or a damaged value blocks the
-   * step.
+   * Runs one step of garbage collection, which moves about a chunk of live records out of a segment. Records whose
+   * revision is at least `historyStart` stay in revision order. Returns false if there is nothing to collect, or if a
+   * damaged value blocks the step.
    */
   collectGarbage(historyStart: Revision): boolean {
     const victim = (this.#gcVictim ??= this.#chooseSegmentForGc(historyStart));
@@ -315,7 +330,7 @@ export class SegmentSet {
     this.#segmentsAwaitingClose.push(segment);
     this.#totalBytes -= segment.byteLength;
     this.#garbageCollectedBytes += segment.byteLength;
-    // Report at least one repair, even if the damage affected only dead records.
+    // If only dead records were damaged, no value needed repair. Rewriting the segment still counts as one repair.
     if (segment.damage !== null && (victim.repairedValueCount > 0 || !segment.hasLostValues))
       this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValueCount));
     return true;
@@ -339,7 +354,10 @@ export class SegmentSet {
     return this.#segmentsAwaitingClose.length > 0;
   }
 
-  /** Returns whether a retired segment can be closed. If the store was replaced, all pins must be released first. */
+  /**
+   * Returns whether a segment in `#segmentsAwaitingClose` has no readers left. After another store has replaced this
+   * one, a reader with a pin may still read any of the old segments, so all pins must be released first.
+   */
   #canBeClosed(segment: KeyValueSegment): boolean {
     return !segment.isKeptOpen && (!this.#isStoreReplaced || this.pins.size === 0);
   }
@@ -384,7 +402,10 @@ export class SegmentSet {
     };
   }
 
-  /** Reads a value for GC; null while it awaits repair. A lost value is moved unverified, or it would block checkpoints. */
+  /**
+   * Reads a value that garbage collection will move. Returns null if the value is damaged and may still be repaired. If
+   * no member has an intact copy, returns the damaged bytes, because waiting for a repair would block checkpoints.
+   */
   #readValueForGc(id: VersionId, victim: GcVictim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_COLUMN));
     const damaged = this.#readOrReturnDamage(id, value);
@@ -445,7 +466,7 @@ export class SegmentSet {
     }
   }
 
-  /** Moves a version to the segment that replaces `victim`, or to a base segment if `victim` is null. */
+  /** Moves a key version to the segment that replaces `victim`. If `victim` is null, moves it to the segment for old versions. */
   #moveVersion(id: VersionId, value: Buffer, victim: GcVictim | null): void {
     const handle = victim === null ? this.#ensureActiveSegment(true) : this.#ensureReplacementSegment(victim);
     const to = this.#segmentAt(handle);
@@ -460,8 +481,9 @@ export class SegmentSet {
   }
 
   /**
-   * Returns the segment to which GC moves the victim's uncompacted changes. It is placed directly before the victim, so
-   * that a checkpoint taken in the middle of the collection still lists the changes in revision order.
+   * `victim` is the segment being garbage-collected. Returns the segment that receives its uncompacted changes. The new
+   * segment is placed directly before `victim`, so that a checkpoint taken during the collection still lists the
+   * changes in revision order.
    */
   #ensureReplacementSegment(victim: GcVictim): number {
     if (victim.replacementSegmentHandle === -1)

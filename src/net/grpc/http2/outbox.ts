@@ -32,9 +32,9 @@ const STREAM_FAIR_SHARE_BYTES = 64 * 1024;
 const PING_ACK_DELAY_MS = 25;
 
 /**
- * The payload of the PING that grpc-go sends to decide whether to grow its window. If little data is flowing, the
- * window need not grow, so the ack is delayed by another BDP_PING_ACK_DELAY_MS. That saves CPU time, because each ack
- * prompts grpc-go's next PING.
+ * grpc-go sends a PING with this payload to decide whether to grow its window. Each ack prompts its next PING, which
+ * costs CPU time. If little data is flowing, the window need not grow, so the ack waits for BDP_PING_ACK_DELAY_MS in
+ * addition to PING_ACK_DELAY_MS.
  */
 const GRPC_GO_BDP_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
 const BDP_PING_ACK_DELAY_MS = 100;
@@ -50,7 +50,7 @@ const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 /** `trySendData` flushes a connection before the end of the turn only if at least this many bytes are buffered. */
 const EARLY_FLUSH_BYTES = 1024;
 
-/** Flushes the last connection that buffered a response. Called when a different connection buffers a response. */
+/** Flushes the connection that most recently buffered a response, so that its client need not wait for the turn to end. */
 let flushLastUsedOutbox: (() => void) | null = null;
 
 /** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
@@ -88,7 +88,7 @@ export interface OutboxListener {
 }
 
 export class Outbox implements Task {
-  /** The frames for the next socket write. Control frames are added here directly, followed by `flushSoon`. */
+  /** The frames for the next socket write. A caller may append a control frame directly, and must then call `flushSoon`. */
   readonly frames = new FrameWriter();
   /** Limits the data in flight. If null, data is sent as fast as the socket accepts it. */
   pacer: UploadPacer | null = null;
@@ -118,7 +118,7 @@ export class Outbox implements Task {
   readonly #pingAckCallbacks: (() => void)[] = [];
   /** The bytes of DATA frames that were buffered since the last flush. */
   #bytesSinceFlush = 0;
-  /** The size of the last write while the socket is still draining it, or 0 if the socket can accept more. */
+  /** 0 while the socket accepts more data. While the socket is full, the size of the write that filled it. */
   #blockedWriteBytes = 0;
   #isClosed = false;
 
@@ -194,7 +194,8 @@ export class Outbox implements Task {
     this.pacer?.recordSent(byteLength, true);
     this.frames.appendData(stream.id, head, rest);
     this.#accountForData(stream, byteLength, true);
-    // Flush the previous connection, so that its client can read while the remaining responses are produced.
+    // One turn can produce responses for many connections. If the last response was for another connection, flush that
+    // connection now, so that its client can read while this turn continues.
     if (flushLastUsedOutbox !== this.#flushIfLarge) flushLastUsedOutbox?.();
     flushLastUsedOutbox = this.#flushIfLarge;
     return true;
@@ -457,7 +458,7 @@ export class Outbox implements Task {
     this.#listener.onSendProgress();
   }
 
-  /** Preallocates the write buffer for as much of `restBytes` as the next write can carry. */
+  /** Preallocates the write buffer for the unsent part of a chunk (`restBytes`), up to what one socket write can carry. */
   #growWriteBuffer(stream: Stream, restBytes: number): void {
     const bytes = Math.min(
       restBytes,
