@@ -31,18 +31,10 @@ import { KvError, hasCode } from "./errors.ts";
 import { toAttemptFailure, clusterIdMismatchFailure, type AttemptFailure } from "./failure.ts";
 import { ClusterReplacementDetector } from "./replacement.ts";
 import { RPCS, responseRevision } from "./rpcs.ts";
-import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
+import { WriteIdAllocator } from "./write-ids.ts";
+import { timeNeededForOverloadRetryMs, type CallState, type WriteState } from "./call-state.ts";
 
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 250 };
-/**
- * The server holds a rate-limited call, and refuses it shortly before the deadline, leaving a third of the timeout or 2
- * s for the reply. If a retry has a very short timeout, the refusal can arrive too late, and the client cannot know
- * whether the call took effect.
- *
- * The client therefore retries only if the time left is at least `factor` times the last attempt's duration, clamped to
- * `minMs` and `maxMs`. For example, an attempt of 50 ms is retried only if 1 s is left.
- */
-const TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The backoff for polling whether the original cluster is back, after another cluster has replaced it. */
 const REPLACED_CLUSTER_POLL_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
@@ -54,28 +46,6 @@ export interface FailoverSettings extends DialSettings {
   readonly firstAddressIndex?: number;
   readonly account: Account | null;
   readonly timeoutMs: number;
-}
-
-/** The state that all attempts of one write share. */
-interface WriteState {
-  id: WriteId | null;
-  mayHaveApplied: boolean;
-  /** The `retryScope` of the last attempt's endpoint. Only endpoints with the same scope can deduplicate a retry. */
-  retryScope: string | undefined;
-}
-
-interface CallState {
-  readonly budget: TimeBudget;
-  readonly login: Login | null;
-  /** The number of attempts and failed dials so far, which determines the backoff. */
-  attemptCount: number;
-  endpoint: Endpoint | null;
-  sentAtMs: number;
-  lastError: KvError | null;
-  /** The time that must remain before the deadline for another attempt to be sent. */
-  minTimeLeftToRetryMs: number;
-  /** The addresses that answered this call with an unexpected cluster id. */
-  readonly wrongClusterAddresses: string[];
 }
 
 export class FailoverConnection {
@@ -354,9 +324,8 @@ export class FailoverConnection {
     this.#throwIfAbortedOrLate(budget, error);
     if (remedy === "otherMember" && timeLeftMs(budget) > RETRY_BACKOFF.firstMs) endpoint.abandon();
     if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
-    const { factor, minMs, maxMs } = TIME_NEEDED_FOR_OVERLOAD_RETRY;
     const tookMs = performance.now() - call.sentAtMs;
-    call.minTimeLeftToRetryMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+    call.minTimeLeftToRetryMs = remedy === "waiting" ? timeNeededForOverloadRetryMs(tookMs) : 0;
   }
 
   #withToken(headers: Headers): Headers {

@@ -1,7 +1,7 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
-import { flushConnections } from "./grpc/http2/outbox.ts";
+import { flushConnections } from "./grpc/http2/flush-queue.ts";
 import type { UploadProgressListener } from "./grpc/http2/pacer.ts";
 import type { TrafficCounters } from "./grpc/http2/stream.ts";
 import { clusterVersionOrDefault, MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";

@@ -1,6 +1,6 @@
 import type { Clock } from "../base/clock.ts";
 import { MAX_TIMER_MS } from "../base/time.ts";
-import { flushAfterImmediates } from "./grpc/http2/outbox.ts";
+import { flushAfterImmediates } from "./grpc/http2/flush-queue.ts";
 
 export const systemClock: Clock = {
   nowMs: () => performance.now(),

@@ -3,31 +3,20 @@
  * tasks below run concurrently, so that uploading a large snapshot does not delay the log entries:
  * - Read the log into a bounded queue (log-reader.ts), and upload that queue (log-queue.ts).
  * - List the folder to find where to resume (continuation.ts), and to detect lost objects (folder-watch.ts).
- * - Store base snapshots, state hashes (hash-schedule.ts), and markers for idle periods (quiet-notes.ts).
+ * - Store base snapshots and state hashes (base-uploader.ts), and markers for idle periods (quiet-notes.ts).
  * - Verify the archive with a test restore (restore-tester.ts).
  * - Remove old objects, and merge small ones (maintenance.ts).
  * - Report the progress to all members (reporting.ts).
  *
  * The agent keeps no local state. Each object is self-contained, and a listing of the folder shows where to resume.
  */
-import { isDiskFull, nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
+import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { hasDivergedObjects, lastSpanOfSameClusterOrLineage } from "../archive/ancestry.ts";
-import { listArchivedHistories, writeBase, writeStateHash, writeMarker } from "../archive/archive-objects.ts";
-import {
-  runningChecksumAtEnd,
-  sizesOfNewestBaseAndLaterLog,
-  type ArchivedHistory,
-} from "../archive/catalogue.ts";
-import { logDurationSinceBaseMs } from "../archive/times.ts";
-import {
-  formatObjectName,
-  historyFolder,
-  formatVersionFieldForMarker,
-  type HistoryName,
-} from "../archive/layout.ts";
+import { listArchivedHistories, writeMarker } from "../archive/archive-objects.ts";
+import { runningChecksumAtEnd } from "../archive/catalogue.ts";
+import { historyFolder, formatVersionFieldForMarker, type HistoryName } from "../archive/layout.ts";
 import { MissingArchiveKeyError } from "../objects/encryption.ts";
-import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
 import { readUpToDateLogPosition, chooseHistoryToAppendTo } from "./continuation.ts";
 import { ArchiveFolderMonitor, ENCRYPTION_KEY_CONFLICT_TEXT } from "./folder-watch.ts";
 import { excludeGapsStillUploading, ArchiveGapTracker } from "./gaps.ts";
@@ -43,11 +32,8 @@ import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { waitForQueuedUploads } from "./draining.ts";
 import { keepReportingProgress, sendReport } from "./reporting.ts";
+import { BaseUploader } from "./base-uploader.ts";
 
-/** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
-const SLOW_RPC_TIMEOUT_MS = 600_000;
-/** The minimum log size that triggers a new base snapshot, however small the data is. */
-const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
 /** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
 const FALL_BACK_TO_LEADER_AFTER_MS = 300;
 const FINAL_PROGRESS_TIMEOUT_MS = 1000;
@@ -69,6 +55,7 @@ export class ClusterBackupTask {
   readonly #idleMarkerWriter: IdleMarkerWriter;
   readonly #folderMonitor: ArchiveFolderMonitor;
   readonly #gapTracker: ArchiveGapTracker;
+  readonly #bases: BaseUploader;
   readonly #hashSchedule = new StateHashSchedule();
   readonly #listingFailures: FailureLog;
   readonly #uploadFailures: FailureLog;
@@ -78,24 +65,6 @@ export class ClusterBackupTask {
    * is unset until the archive has been listed.
    */
   #historyName: HistoryName;
-  /**
-   * The name of the newest usable base snapshot, or null if there is none. A base is usable if every later log entry
-   * that the agent has read is archived or queued for upload.
-   */
-  #latestBaseName: string | null = null;
-  /**
-   * The last log index that the archive can restore after a gap in its log. It is reported as the progress until a new
-   * base is stored.
-   */
-  #lastRestorableIndex: LogIndex = 0;
-  /**
-   * The agent has read every log entry after this index. A new base must be at this index or later, because a restore
-   * needs all entries that follow the base.
-   */
-  #gaplessSinceIndex: LogIndex = 0;
-  #isBaseDue = false;
-  /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
-  #relistAtUploadedBytes = 0;
   /** The start time of the last successful listing of the archive folder. */
   #lastListingAtMs = -Infinity;
   /** When `finish` asked for a new listing of the archive folder. A listing that began earlier does not count. */
@@ -125,6 +94,19 @@ export class ClusterBackupTask {
       this.#createFailureLog("read the log"),
     );
     this.#idleMarkerWriter = new IdleMarkerWriter(parts, this.#condition, this.#uploadQueue, this.#logReader);
+    this.#bases = new BaseUploader({
+      parts,
+      condition: this.#condition,
+      uploadQueue: this.#uploadQueue,
+      logReader: this.#logReader,
+      restoreTester: this.#restoreTester,
+      gapTracker: this.#gapTracker,
+      hashSchedule: this.#hashSchedule,
+      uploadFailures: this.#uploadFailures,
+      historyName: () => this.#historyName,
+      hasEnded: () => this.#hasEnded(),
+      waitForSource: () => this.#waitForSource(),
+    });
   }
 
   /**
@@ -138,8 +120,8 @@ export class ClusterBackupTask {
       this.#listingFailures.repeatedFailureMessage !== null
     )
       return 0;
-    return this.#latestBaseName === null
-      ? this.#lastRestorableIndex
+    return this.#bases.latestBaseName === null
+      ? this.#bases.lastRestorableIndex
       : this.#uploadQueue.writesUploadedThroughIndex;
   }
 
@@ -162,7 +144,7 @@ export class ClusterBackupTask {
     if (this.#listingFailures.repeatedFailureMessage !== null)
       return `cannot be checked: ${this.#listingFailures.repeatedFailureMessage}`;
     if (this.#folderMonitor.hasEncryptionKeyConflict) return ENCRYPTION_KEY_CONFLICT_TEXT;
-    if (this.#latestBaseName === null)
+    if (this.#bases.latestBaseName === null)
       return `waits for a base${this.#uploadFailures.repeatedFailureMessage === null ? "" : `: ${this.#uploadFailures.repeatedFailureMessage}`}`;
     return (
       this.#restoreTester.archiveFault ??
@@ -213,7 +195,7 @@ export class ClusterBackupTask {
     this.#condition.notifyAll();
     const isArchived = (): boolean =>
       this.#lastListingAtMs >= this.#listingRequestedAtMs &&
-      this.#latestBaseName !== null &&
+      this.#bases.latestBaseName !== null &&
       this.#restoreTester.hasResult &&
       !this.#restoreTester.needsRetest &&
       this.archivedIndex >= lastIndex;
@@ -230,7 +212,7 @@ export class ClusterBackupTask {
 
   /** Uploads the entries that were already read, however long that takes. Then stops the backup. */
   async drain(): Promise<void> {
-    const [reader, base] = [this.#logReader, this.#latestBaseName];
+    const [reader, base] = [this.#logReader, this.#bases.latestBaseName];
     await waitForQueuedUploads(this.#uploadQueue, this.#condition, {
       log: this.#parts.log,
       volumeCheckIntervalMs: this.#parts.listingIntervalMs,
@@ -266,7 +248,7 @@ export class ClusterBackupTask {
       this.#idleMarkerWriter.flushLogAndWriteFinalMarker(this.#historyName, timeMs),
     ];
     if (this.#hashSchedule.isLastHashOutdated(this.#uploadQueue.uploadedBytes))
-      steps.push(this.#uploadStateHash());
+      steps.push(this.#bases.uploadStateHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfRaftKvError))),
       this.#condition.pause(FINAL_PROGRESS_TIMEOUT_MS),
@@ -277,7 +259,7 @@ export class ClusterBackupTask {
     await this.#condition.until(() => this.#historyName.branch !== undefined);
     const subject = {
       waitForTestableBase: () => this.#waitForTestableBase(),
-      requestNewBase: () => void (this.#isBaseDue = true),
+      requestNewBase: () => void (this.#bases.isBaseDue = true),
     };
     const progress = { queue: this.#uploadQueue, reader: this.#logReader };
     await Promise.all([
@@ -286,7 +268,7 @@ export class ClusterBackupTask {
         this.#historyName,
         this.#createFailureLog("write to the archive"),
       ),
-      this.#keepUploadingBasesAndHashes(),
+      this.#bases.keepUploadingBasesAndHashes(),
       this.#restoreTester.run(subject),
       runArchiveMaintenance(this.#parts, this.#historyName, this.#condition, progress, () =>
         this.#restoreTester.invalidateLastTest(),
@@ -300,8 +282,10 @@ export class ClusterBackupTask {
       this.#uploadQueue.uploadedBytes,
     );
     this.#condition.notifyAll();
-    await this.#condition.until(() => this.#latestBaseName !== null && !this.#hashSchedule.isHashNeededNow);
-    return this.#hasEnded() ? null : this.#latestBaseName;
+    await this.#condition.until(
+      () => this.#bases.latestBaseName !== null && !this.#hashSchedule.isHashNeededNow,
+    );
+    return this.#hasEnded() ? null : this.#bases.latestBaseName;
   }
 
   async #keepListingArchive(): Promise<void> {
@@ -316,9 +300,9 @@ export class ClusterBackupTask {
         this.#condition.notifyAll();
         await this.#condition.until(
           () =>
-            this.#uploadQueue.uploadedBytes >= this.#relistAtUploadedBytes ||
+            this.#uploadQueue.uploadedBytes >= this.#bases.relistAtUploadedBytes ||
             startMs < this.#listingRequestedAtMs ||
-            (this.#latestBaseName !== null && !this.#gapTracker.hasCheckedForGaps),
+            (this.#bases.latestBaseName !== null && !this.#gapTracker.hasCheckedForGaps),
           Math.min(listingIntervalMs, retentionMs / 4),
         );
       } catch (error) {
@@ -363,13 +347,13 @@ export class ClusterBackupTask {
     }
     log.info("continuing the archive", { cluster: clusterId, ...span.last });
     if (hasOtherKeys) log.info("the keys have changed; storing a new base");
-    this.#positionReaderAfter(span.last.index, runningChecksumAtEnd(span));
-    this.#latestBaseName = hasOtherKeys ? null : base.name;
+    this.#bases.positionReaderAfter(span.last.index, runningChecksumAtEnd(span));
+    this.#bases.latestBaseName = hasOtherKeys ? null : base.name;
     this.#hashSchedule.isHashNeededNow = !hasStateHashSince(history, base.index);
   }
 
   async #reconcileWithArchiveFolder(): Promise<void> {
-    const [{ clusterId }, reader, base] = [this.#historyName, this.#logReader, this.#latestBaseName];
+    const [{ clusterId }, reader, base] = [this.#historyName, this.#logReader, this.#bases.latestBaseName];
     const { nextUploadIndex, uploadedBytes } = this.#uploadQueue;
     const { lastIndexOtherAgentMayUpload: shared } = this.#gapTracker;
     const folder = await this.#folderMonitor.listOwnFolder(this.#historyName, base, reader.lineage);
@@ -392,122 +376,14 @@ export class ClusterBackupTask {
       this.#restoreTester.invalidateLastTest();
     this.#gapTracker.recordGapsFromListing(
       excludeGapsStillUploading(folder.gaps, nextUploadIndex, shared),
-      base !== null && base === this.#latestBaseName,
+      base !== null && base === this.#bases.latestBaseName,
     );
-    this.#scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
+    this.#bases.scheduleBaseSnapshot(folder, base, nextUploadIndex, uploadedBytes);
     this.#condition.notifyAll();
     void this.#idleMarkerWriter.writeIfIdle(this.#historyName, folder);
     await this.#folderMonitor.checkForLostOrAmbiguousHistory(this.#parts, folder, () =>
       reader.clusterHasQueuedEntries(),
     );
-  }
-
-  /**
-   * Schedules a base snapshot if a listing of the folder shows lost objects or a large log. Uploads continue during a
-   * listing, so `base`, `neededIndex` and `uploadedBytes` must be the values from before the listing began.
-   */
-  #scheduleBaseSnapshot(
-    { clusterId, spans }: ArchivedHistory,
-    base: string | null,
-    neededIndex: LogIndex,
-    uploadedBytes: number,
-  ): void {
-    const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#parts;
-    const span = spans.at(-1);
-    const { baseBytes, logBytes } =
-      span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesOfNewestBaseAndLaterLog(span);
-    const dueBytes = Math.max(baseBytes, minLogBytes);
-    // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
-    this.#relistAtUploadedBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
-    if (base === null || base !== this.#latestBaseName) return;
-    if (span === undefined || span.last.index < neededIndex - 1) {
-      log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
-      this.#lastRestorableIndex = span?.last.index ?? 0;
-      this.#gaplessSinceIndex = neededIndex - 1;
-      this.#latestBaseName = null;
-      return;
-    }
-    if (!span.bases.some(({ name }) => name === base))
-      [this.#latestBaseName, this.#hashSchedule.isHashNeededNow] = [span.bases.at(-1)?.name ?? null, true];
-    if (base !== this.#latestBaseName) this.#restoreTester.invalidateLastTest();
-    this.#isBaseDue ||= logBytes >= dueBytes || logDurationSinceBaseMs(span) > retentionMs / 2;
-  }
-
-  async #keepUploadingBasesAndHashes(): Promise<void> {
-    const [condition, queue] = [this.#condition, this.#uploadQueue];
-    const needsBase = (): boolean => this.#latestBaseName === null || this.#isBaseDue;
-    let seenBytes = 0;
-    while (!this.#hasEnded()) {
-      try {
-        const isHashDue = this.#hashSchedule.isDue(queue.uploadedBytes > seenBytes, condition.clock.nowMs());
-        seenBytes = queue.uploadedBytes;
-        const isReplacing = this.#isBaseDue && this.#restoreTester.damage !== null;
-        if (this.#latestBaseName !== null && isHashDue && !isReplacing) await this.#uploadStateHash();
-        if (needsBase()) await this.#takeAndUploadBase();
-        this.#uploadFailures.recordSuccess();
-        condition.notifyAll();
-        await condition.until(
-          () => needsBase() || this.#hashSchedule.isHashNeededNow || queue.uploadedBytes > seenBytes,
-        );
-      } catch (error) {
-        // If the disk is full and no base is stored, drop the queued entries to leave the space for the base.
-        if (this.#latestBaseName === null && (queue.awaitsBase ||= isDiskFull(error)))
-          this.#logReader.continueAt(0, 0);
-        if (!this.#hasEnded()) await condition.pause(this.#uploadFailures.recordAndGetBackoffMs(error));
-      }
-    }
-  }
-
-  async #takeAndUploadBase(): Promise<void> {
-    const { store, log, agentId, clock } = this.#parts;
-    const [{ clusterId }, queue] = [this.#historyName, this.#uploadQueue];
-    const source = await this.#waitForSource();
-    const base = await source.call("TakeBase", { clusterId }, SLOW_RPC_TIMEOUT_MS);
-    const { index, revision, runningChecksum, waypoints } = base;
-    this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
-    const isWanted = (): boolean =>
-      !this.#hasEnded() && queue.nextIndexToRead > 0 && index >= this.#gaplessSinceIndex;
-    if (this.#gaplessSinceIndex === 0) this.#gapTracker.recordArchivingStart(index);
-    if (queue.nextIndexToRead === 0 && index >= this.#gaplessSinceIndex)
-      this.#positionReaderAfter(index, runningChecksum);
-    // First upload the entries up to the base. A restarted agent resumes at the base, so it would never upload them.
-    queue.requestUploadThrough(index);
-    await this.#condition.until(() => queue.nextUploadIndex > index || !isWanted());
-    if (!isWanted())
-      throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    const name = newBaseSnapshotName(this.#historyName, base, `${agentId} ${clock.nowMs()}`);
-    await writeBase(store, name, downloadBaseSnapshot(source, clusterId, base, isWanted), base.totalBytes);
-    log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
-    if (!isWanted()) return;
-    if (this.#latestBaseName === null) this.#gapTracker.hasCheckedForGaps = false;
-    this.#latestBaseName = formatObjectName({ ...name, kind: "base" });
-    this.#isBaseDue = false;
-    this.#hashSchedule.isHashNeededNow = true;
-    queue.awaitsBase = false;
-    // List the folder now to record the new base, so that later listings can detect if it is altered.
-    this.#relistAtUploadedBytes = 0;
-    this.#restoreTester.requestTest();
-  }
-
-  async #uploadStateHash(): Promise<void> {
-    const { store, clock, uploadIntervalMs } = this.#parts;
-    const { clusterId, branch } = this.#historyName;
-    const source = await this.#waitForSource();
-    // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
-    await readUpToDateLogPosition(source, clusterId);
-    const startMs = clock.nowMs();
-    const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, SLOW_RPC_TIMEOUT_MS);
-    const tookMs = clock.nowMs() - startMs;
-    this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
-    this.#uploadQueue.requestUploadThrough(index);
-    await this.#condition.until(
-      () => this.#uploadQueue.nextUploadIndex > index || this.#latestBaseName === null,
-    );
-    if (this.#hasEnded() || this.#latestBaseName === null) return;
-    this.#hashSchedule.uploadedBytesAtLastHash = this.#uploadQueue.uploadedBytes;
-    await writeStateHash(store, clusterId, index, hash, branch);
-    this.#hashSchedule.recordHashUploaded(clock.nowMs(), tookMs, uploadIntervalMs);
-    this.#condition.notifyAll();
   }
 
   async #watchForGaps(): Promise<void> {
@@ -522,17 +398,12 @@ export class ClusterBackupTask {
         "the archive has a gap, because no member has the next entry any more; storing a new base",
         { cluster: this.#historyName.clusterId, firstMissingIndex: lostIndex },
       );
-      this.#lastRestorableIndex = this.archivedIndex;
-      this.#latestBaseName = null;
-      this.#gaplessSinceIndex = lostIndex;
+      this.#bases.lastRestorableIndex = this.archivedIndex;
+      this.#bases.latestBaseName = null;
+      this.#bases.gaplessSinceIndex = lostIndex;
       reader.continueAt(0, 0);
       condition.notifyAll();
     }
-  }
-
-  #positionReaderAfter(index: LogIndex, checksum: number): void {
-    this.#gaplessSinceIndex = index;
-    this.#logReader.continueAt(index + 1, checksum);
   }
 
   #keepReportingProgress(): Promise<void> {

@@ -1,6 +1,7 @@
 /**
  * The driver of the core. Every input to the core (a message, a tick, a proposal …) requests a turn, which runs when the
- * event loop has read everything that is ready. Each turn takes one batch of effects from the core and does this:
+ * event loop has read everything that is ready. Each turn (turn-runner.ts) takes one batch of effects from the core and
+ * does this:
  *
  *   1. Send requests and replies. The core holds back any message that depends on the writes of step 2.
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for all queued writes.
@@ -19,7 +20,6 @@ import type { ProposeResult, Raft } from "../raft/raft.ts";
 import type { RaftStatus } from "../raft/status.ts";
 import type { ReadRequester } from "../raft/reads.ts";
 import type { LogPosition } from "../raft/snapshot-position.ts";
-import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStallDetector } from "./checks/disk-stall.ts";
 import { LogDivergenceGuard } from "./checks/history-guard.ts";
@@ -27,7 +27,6 @@ import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import { LeaderCrashDetector } from "./checks/leader-watch.ts";
 import { PeerReconnectDetector } from "./checks/peer-reconnect-watch.ts";
 import { HousekeepingSchedule } from "./housekeeping-schedule.ts";
-import type { ReadyBatch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
 import { LinearizableReads, type LeadershipConfirmation, type ReadReadiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
@@ -57,6 +56,7 @@ import { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { encodeProposal } from "../kv/commands/proposal.ts";
 import { MaintenanceTasks } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
+import { TurnRunner } from "./turn-runner.ts";
 
 /** How long a stopping leader waits for its leadership transfer to finish. */
 const SHUTDOWN_LEADER_TRANSFER_TIMEOUT_MS = 500;
@@ -80,7 +80,7 @@ export class Node {
   readonly #readBarrier: StartupReadBarrier;
   readonly #leaderTransfers: PendingLeaderTransfers;
   readonly #messenger: Messenger;
-  readonly #applier: Applier;
+  readonly #turnRunner: TurnRunner;
   readonly hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #clusterVersionMonitor: ClusterVersionMonitor;
@@ -158,10 +158,29 @@ export class Node {
     this.logFeed = new LogFeed(this.#context);
     this.maintenance = new MaintenanceTasks(this.#context, this.#messenger, this.logFeed, this.#reads);
     this.health = new NodeHealth(this.#context, this.#proposer);
-    this.#applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
+    const applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
     this.#clusterVersionMonitor = new ClusterVersionMonitor(this.#context, execute);
+    this.#turnRunner = new TurnRunner({
+      context: this.#context,
+      raft: this.#raft,
+      messenger: this.#messenger,
+      persister: this.#persister,
+      applier,
+      proposer: this.#proposer,
+      reads: this.#reads,
+      readBarrier: this.#readBarrier,
+      leaderTransfers: this.#leaderTransfers,
+      housekeepingSchedule: this.#housekeepingSchedule,
+      clusterVersionMonitor: this.#clusterVersionMonitor,
+      maintenance: this.maintenance,
+      hasher: this.hasher,
+      logFeed: this.logFeed,
+      observers: this.#observers,
+      hasFailed: () => this.#state === "failed",
+      fail,
+    });
     diskSpace.watchFullness((isFull, why) => this.#onDiskFullChanged(isFull, why));
   }
 
@@ -370,69 +389,8 @@ export class Node {
     const { isDue, ranLastTurn } = this.#housekeepingSchedule;
     this.#housekeepingSchedule.isDue = this.#housekeepingSchedule.ranLastTurn = false;
     if (this.#state === "running" && (isDue || ranLastTurn)) this.maintenance.beforeTurn();
-    if (this.#state === "running") this.#runTurn(isDue);
+    if (this.#state === "running") this.#turnRunner.run(isDue);
   };
-
-  #runTurn(isHousekeepingDue: boolean): void {
-    // Request read indexes first, so that this batch contains their heartbeats.
-    this.#reads.requestReadIndex();
-    const batch = this.#messenger.takeBatch();
-    const status = this.#raft.status();
-    if (!this.#messenger.updatePeersOrFailIfReplaced(status)) return;
-    this.#messenger.send(batch);
-    if (batch.diskWrites !== null) this.#persister.add(batch.diskWrites);
-    if (batch.snapshotToInstall !== null) this.#installSnapshot(batch.snapshotToInstall);
-    const hasOutput = batch.diskWrites !== null || batch.requests.length > 0;
-    const mustPause = this.maintenance.storeMaintenance.mustPauseApplying;
-    const hasApplied = this.#applier.apply(
-      batch.committed,
-      hasOutput && !this.#proposer.mustFailPendingProposals,
-      mustPause,
-    );
-    if (this.#state === "failed") return;
-    this.#raft.reportApplied(this.appliedIndex);
-    if (this.hasher.differsFromMajority())
-      return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
-    const hasChanged =
-      hasApplied ||
-      batch.snapshotToInstall !== null ||
-      batch.events.length + batch.readIndexOutcomes.length > 0;
-    if (hasChanged || batch.diskWrites !== null) this.#housekeepingSchedule.recordActivity();
-    if (hasChanged || isHousekeepingDue) this.#runHousekeeping(batch, status, hasApplied);
-    if (
-      this.#raft.hasCommittedEntriesToDeliver ||
-      (this.#applier.hasQueuedEntries &&
-        !mustPause &&
-        this.#context.machine.damagedValueBlockingApply === null)
-    )
-      this.wake();
-  }
-
-  #runHousekeeping(batch: ReadyBatch, status: RaftStatus, hasApplied: boolean): void {
-    this.#housekeepingSchedule.recordRun();
-    if (batch.snapshotToInstall !== null || hasApplied) this.#context.onApplied?.();
-    if (hasApplied) this.logFeed.publishAppliedEntries();
-    for (const event of batch.events) this.#context.onEvent(event);
-    if (this.#proposer.mustFailPendingProposals)
-      this.#proposer.failPending("leadership was lost before it was committed");
-    this.#reads.settleReads(batch.readIndexOutcomes, status);
-    this.#readBarrier.runHousekeeping(status);
-    this.#leaderTransfers.resolveFinishedTransfers(status);
-    this.maintenance.afterTurn(status);
-    this.#clusterVersionMonitor.pollIfDue(status);
-    for (const observer of this.#observers) observer.afterTurn?.();
-  }
-
-  #installSnapshot(position: LogPosition): void {
-    const state = this.maintenance.snapshotReceiver.takeReceivedState(position);
-    this.maintenance.snapshotTaker.abandonSnapshot();
-    this.hasher.cancel();
-    this.#applier.dropQueuedEntries();
-    this.maintenance.storeMaintenance.releaseStoreAfterLastReader();
-    this.#context.machine.restore(state);
-    this.logFeed.onSnapshotInstalled();
-    this.maintenance.valueRepair.attachToStore();
-  }
 
   /** Notifies all components of an applied entry. Returns false if no later entry may be applied. */
   #onEntryApplied(entry: Entry, applied: AppliedCommand | null): boolean {

@@ -21,7 +21,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     rule: "P15",
     violates: "Last copy is kept",
     what: "A values file that cannot be read is replaced with zeros.",
-    file: "src/engine/kv/store/segment-set.ts",
+    file: "src/engine/kv/store/reading/segment-value-reader.ts",
     find: "if (error instanceof ValueReadIoError) return null;",
     replace: "",
     also: [

@@ -2,13 +2,11 @@
 import { crc32 } from "node:zlib";
 import { requireDefined } from "../../../base/assert.ts";
 import { writeByteString, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
-import { isCorruptionError } from "../../../base/errors.ts";
 import { WorkBudget } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
-import { DamagedValueError, DamagedValues, type ValueIdentity, ValueReadIoError } from "../damaged-values.ts";
+import { type DamagedValueError, DamagedValues } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
-import { ReadAhead } from "./read-ahead.ts";
 import { DEFAULT_STORE_TUNING, type StoreTuning } from "./tuning.ts";
 import {
   RECORD_HEADER_BYTES,
@@ -31,6 +29,7 @@ import {
   type VersionTable,
 } from "./version-table.ts";
 import { chooseSegmentForGc, type GcVictim } from "./victim-choice.ts";
+import { SegmentValueReader } from "./reading/segment-value-reader.ts";
 
 /**
  * A segment's size is limited for two reasons. Offsets have 32 bits. And if a follower's copy of a segment differs at
@@ -40,10 +39,6 @@ const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
 /** Values of at least this fraction of `chunkBytes` are written straight from their log entry, without a copy. */
 const MIN_ZERO_COPY_SIZE_IN_CHUNKS = 1 / 8;
-
-/** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
-const MAX_RECORDS_PER_DAMAGE_SCAN = 512;
-const MAX_BYTES_PER_DAMAGE_SCAN = 2 * 1024 * 1024;
 
 /**
  * Bytes that stand in for a damaged value when no member has an intact copy. They fail the original value's checksum,
@@ -61,7 +56,7 @@ export class SegmentSet {
   tuning: StoreTuning = DEFAULT_STORE_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
-  readonly #readAhead = new ReadAhead();
+  readonly #reader: SegmentValueReader;
   /** All segments by handle. Those that hold the change history are in revision order. */
   #segments = new Map<number, KeyValueSegment>();
   #nextSegmentHandle = 0;
@@ -74,8 +69,6 @@ export class SegmentSet {
   #gcVictim: GcVictim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #segmentsAwaitingClose: KeyValueSegment[] = [];
-  /** The key version in the first record that `#scanForDamage` last read. A second scan from that record is skipped. */
-  #firstVersionOfLastDamageScan: VersionId = NO_VERSION;
   #totalBytes = 0;
   #liveBytes = 0;
   #garbageCollectedBytes = 0;
@@ -87,6 +80,13 @@ export class SegmentSet {
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
     this.#versions = versions;
+    this.#reader = new SegmentValueReader({
+      keys,
+      versions,
+      damagedValues: this.damagedValues,
+      segmentOf: (id) => this.#segmentOf(id),
+      tuning: () => this.tuning,
+    });
   }
 
   get totalBytes(): number {
@@ -140,26 +140,7 @@ export class SegmentSet {
 
   /** Reads a value without the read-ahead cache. Throws DamagedValueError. */
   readValue(id: VersionId, target: Buffer, at: number): void {
-    const versions = this.#versions;
-    const segment = this.#segmentOf(id);
-    const { unrepaired, repairedValuesAwaitingWrite } = this.damagedValues;
-    if (unrepaired.size + repairedValuesAwaitingWrite.size > 0) {
-      this.throwIfDamaged(id);
-      if (repairedValuesAwaitingWrite.get(id)?.copy(target, at) !== undefined) return;
-    }
-    try {
-      segment.readValue(
-        target,
-        at,
-        versions.get(id, VALUE_LENGTH_COLUMN),
-        versions.get(id, VALUE_OFFSET_COLUMN),
-        versions.get(id, CHECKSUM_COLUMN),
-      );
-    } catch (error) {
-      if (!isCorruptionError(error)) throw error;
-      segment.markDamaged(error.message);
-      throw this.damagedValues.recordDamage(id, this.#valueIdentity(id), error.message);
-    }
+    this.#reader.readValue(id, target, at);
   }
 
   /** Verifies every live value by reading it, without yielding. Throws DamagedValueError. */
@@ -174,8 +155,7 @@ export class SegmentSet {
   }
 
   throwIfDamaged(id: VersionId): void {
-    const known = this.damagedValues.unrepaired.get(id);
-    if (known !== undefined) throw known;
+    this.#reader.throwIfDamaged(id);
   }
 
   /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
@@ -190,14 +170,7 @@ export class SegmentSet {
 
   /** Reads a value through the read-ahead cache, for callers that read many. Throws DamagedValueError. */
   readThroughCache(id: VersionId, target: Buffer, at: number): void {
-    const versions = this.#versions;
-    const { values } = this.#segmentOf(id);
-    const handle = versions.get(id, SEGMENT_HANDLE_COLUMN);
-    const length = versions.get(id, VALUE_LENGTH_COLUMN);
-    const offset = versions.get(id, VALUE_OFFSET_COLUMN);
-    const checksum = versions.get(id, CHECKSUM_COLUMN);
-    if (!this.#readAhead.read(handle, values, target, at, length, offset, checksum, this.tuning.chunkBytes))
-      this.readValue(id, target, at);
+    this.#reader.readThroughCache(id, target, at);
   }
 
   /** Appends a version that is already in the version table. Do not modify `value` later: large ones are not copied. */
@@ -221,7 +194,7 @@ export class SegmentSet {
     const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
     this.#versions.set(id, VALUE_LENGTH_COLUMN, value.length);
     this.#versions.set(id, CHECKSUM_COLUMN, (lost === null ? checksum : lost.identity.valueChecksum) | 0);
-    if (lost !== null) this.damagedValues.recordDamage(id, this.#valueIdentity(id), lost.message);
+    if (lost !== null) this.damagedValues.recordDamage(id, this.#reader.valueIdentity(id), lost.message);
     this.#appendRecord(segment, handle, id, offset);
   }
 
@@ -315,7 +288,7 @@ export class SegmentSet {
       const isChange = this.#versions.getFloat64(id, MOD_REVISION_COLUMN) >= historyStart;
       const value = this.#readValueForGc(id, victim);
       if (value === null) {
-        this.#scanForDamage(segment, --victim.nextRecordToMove);
+        this.#reader.scanForDamage(segment, --victim.nextRecordToMove);
         // A file may stay unreadable indefinitely, so move on to the other segments.
         if (this.damagedValues.unrepaired.get(id)?.intactCopySearchState === "unreadable")
           this.#finishGcOfSegment(victim);
@@ -392,23 +365,13 @@ export class SegmentSet {
     };
   }
 
-  #valueIdentity(id: VersionId): ValueIdentity {
-    const versions = this.#versions;
-    return {
-      key: this.#keys.keyString(versions.get(id, KEY_REF_COLUMN)),
-      modRevision: versions.getFloat64(id, MOD_REVISION_COLUMN),
-      valueLength: versions.get(id, VALUE_LENGTH_COLUMN),
-      valueChecksum: versions.get(id, CHECKSUM_COLUMN),
-    };
-  }
-
   /**
    * Reads a value that garbage collection will move. Returns null if the value is damaged and may still be repaired. If
    * no member has an intact copy, returns the damaged bytes, because waiting for a repair would block checkpoints.
    */
   #readValueForGc(id: VersionId, victim: GcVictim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_COLUMN));
-    const damaged = this.#readOrReturnDamage(id, value);
+    const damaged = this.#reader.readOrReturnDamage(id, value);
     if (damaged === null) {
       if (this.damagedValues.repairedValuesAwaitingWrite.delete(id)) victim.repairedValueCount += 1;
       return value;
@@ -421,49 +384,7 @@ export class SegmentSet {
 
   /** Returns a value's raw bytes without verifying them, zero-filled past the end of the file. Returns null on an I/O error. */
   readUnverifiedValue(id: VersionId): Buffer | null {
-    const bytes = Buffer.alloc(this.#versions.get(id, VALUE_LENGTH_COLUMN));
-    try {
-      this.#segmentOf(id).values.readInto(
-        bytes,
-        0,
-        bytes.length,
-        this.#versions.get(id, VALUE_OFFSET_COLUMN),
-      );
-    } catch (error) {
-      if (error instanceof ValueReadIoError) return null;
-      if (!isCorruptionError(error)) throw error;
-    }
-    return bytes;
-  }
-
-  #scanForDamage(segment: KeyValueSegment, from: number): void {
-    if (this.#firstVersionOfLastDamageScan === segment.versionIdAt(from)) return;
-    this.#firstVersionOfLastDamageScan = segment.versionIdAt(from);
-    const pace = new WorkBudget(Infinity, this.tuning.nowMs);
-    for (
-      let [at, bytes] = [from, 0];
-      at < from + MAX_RECORDS_PER_DAMAGE_SCAN && bytes < MAX_BYTES_PER_DAMAGE_SCAN;
-      at++
-    ) {
-      const id = segment.versionIdAt(at);
-      if (id === NO_VERSION) continue;
-      const length = this.#versions.get(id, VALUE_LENGTH_COLUMN);
-      bytes += length;
-      this.#readOrReturnDamage(id, Buffer.allocUnsafe(length));
-      if (pace.shouldYield()) return;
-    }
-  }
-
-  #readOrReturnDamage(id: VersionId, target: Buffer): DamagedValueError | null {
-    try {
-      this.throwIfDamaged(id);
-      if (this.damagedValues.repairedValuesAwaitingWrite.has(id)) this.readValue(id, target, 0);
-      else this.readThroughCache(id, target, 0);
-      return null;
-    } catch (error) {
-      if (error instanceof DamagedValueError) return error;
-      throw error;
-    }
+    return this.#reader.readUnverifiedValue(id);
   }
 
   /** Moves a key version to the segment that replaces `victim`. If `victim` is null, moves it to the segment for old versions. */

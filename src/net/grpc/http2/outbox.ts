@@ -15,6 +15,7 @@ import type { MemoryAccount } from "./memory-budget.ts";
 import { UploadPacer, type UploadProgressListener } from "./pacer.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
+import { scheduleFlush } from "./flush-queue.ts";
 
 /** The limit on data per socket write. More would only wait in memory, and delay other connections. */
 const MAX_WRITE_BYTES = 256 * 1024;
@@ -52,31 +53,6 @@ const EARLY_FLUSH_BYTES = 1024;
 
 /** Flushes the connection that most recently buffered a response, so that its client need not wait for the turn to end. */
 let flushLastUsedOutbox: (() => void) | null = null;
-
-/** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
-let pendingFlushes: (() => void)[] = [];
-
-/** Writes the buffered frames of all connections now, instead of in the next turn of the event loop. */
-export function flushConnections(): void {
-  if (pendingFlushes.length === 0) return;
-  const writes = pendingFlushes;
-  pendingFlushes = [];
-  for (const write of writes) write();
-}
-
-/** How many calls of `flushConnections` the event loop has queued. */
-let scheduledFlushCount = 0;
-
-function runScheduledFlush(): void {
-  scheduledFlushCount -= 1;
-  flushConnections();
-}
-
-/** Schedules a flush of all connections, after the `setImmediate` callbacks already queued and their promises have run. */
-export function flushAfterImmediates(): void {
-  scheduledFlushCount += 1;
-  setImmediate(runScheduledFlush);
-}
 
 export interface OutboxListener {
   /** Called when the stream's last frame has been written. */
@@ -263,8 +239,7 @@ export class Outbox implements Task {
   flushSoon(): void {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
-    pendingFlushes.push(this.#flushCallback);
-    if (scheduledFlushCount === 0) flushAfterImmediates();
+    scheduleFlush(this.#flushCallback);
   }
 
   /**

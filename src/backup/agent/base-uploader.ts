@@ -1,0 +1,196 @@
+/** Decides when the archive needs a new base snapshot, and uploads the bases and the state hashes that verify them. */
+import { isDiskFull, RaftKvError } from "../../base/errors.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
+import { writeBase, writeStateHash } from "../archive/archive-objects.ts";
+import { sizesOfNewestBaseAndLaterLog, type ArchivedHistory } from "../archive/catalogue.ts";
+import { logDurationSinceBaseMs } from "../archive/times.ts";
+import { formatObjectName, type HistoryName } from "../archive/layout.ts";
+import { downloadBaseSnapshot, newBaseSnapshotName } from "./base-download.ts";
+import { readUpToDateLogPosition } from "./continuation.ts";
+import type { ArchiveGapTracker } from "./gaps.ts";
+import type { StateHashSchedule } from "./hash-schedule.ts";
+import type { LogUploadQueue } from "./log-queue.ts";
+import type { LogReader } from "./log-reader.ts";
+import type { RestoreTester } from "./restore-tester.ts";
+import type { SourceMember } from "./sources.ts";
+import type { FailureLog } from "./failure-log.ts";
+import type { ConditionVariable } from "./condition.ts";
+import type { AgentParts } from "./agent-parts.ts";
+
+/** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
+const SLOW_RPC_TIMEOUT_MS = 600_000;
+/** The minimum log size that triggers a new base snapshot, however small the data is. */
+const MIN_LOG_BYTES_FOR_NEW_BASE = 1024 * 1024;
+
+interface BaseUploaderDependencies {
+  readonly parts: AgentParts;
+  readonly condition: ConditionVariable;
+  readonly uploadQueue: LogUploadQueue;
+  readonly logReader: LogReader;
+  readonly restoreTester: RestoreTester;
+  readonly gapTracker: ArchiveGapTracker;
+  readonly hashSchedule: StateHashSchedule;
+  readonly uploadFailures: FailureLog;
+  readonly historyName: () => HistoryName;
+  readonly hasEnded: () => boolean;
+  readonly waitForSource: () => Promise<SourceMember>;
+}
+
+export class BaseUploader {
+  /**
+   * The name of the newest usable base snapshot, or null if there is none. A base is usable if every later log entry
+   * that the agent has read is archived or queued for upload.
+   */
+  latestBaseName: string | null = null;
+  /**
+   * The last log index that the archive can restore after a gap in its log. It is reported as the progress until a new
+   * base is stored.
+   */
+  lastRestorableIndex: LogIndex = 0;
+  /**
+   * The agent has read every log entry after this index. A new base must be at this index or later, because a restore
+   * needs all entries that follow the base.
+   */
+  gaplessSinceIndex: LogIndex = 0;
+  isBaseDue = false;
+  /** Once this many log bytes are uploaded, the archive is listed at once, to see whether a new base is due. */
+  relistAtUploadedBytes = 0;
+  readonly #parts: AgentParts;
+  readonly #condition: ConditionVariable;
+  readonly #uploadQueue: LogUploadQueue;
+  readonly #logReader: LogReader;
+  readonly #restoreTester: RestoreTester;
+  readonly #gapTracker: ArchiveGapTracker;
+  readonly #hashSchedule: StateHashSchedule;
+  readonly #uploadFailures: FailureLog;
+  readonly #historyName: () => HistoryName;
+  readonly #hasEnded: () => boolean;
+  readonly #waitForSource: () => Promise<SourceMember>;
+
+  constructor(dependencies: BaseUploaderDependencies) {
+    this.#parts = dependencies.parts;
+    this.#condition = dependencies.condition;
+    this.#uploadQueue = dependencies.uploadQueue;
+    this.#logReader = dependencies.logReader;
+    this.#restoreTester = dependencies.restoreTester;
+    this.#gapTracker = dependencies.gapTracker;
+    this.#hashSchedule = dependencies.hashSchedule;
+    this.#uploadFailures = dependencies.uploadFailures;
+    this.#historyName = dependencies.historyName;
+    this.#hasEnded = dependencies.hasEnded;
+    this.#waitForSource = dependencies.waitForSource;
+  }
+
+  /**
+   * Schedules a base snapshot if a listing of the folder shows lost objects or a large log. Uploads continue during a
+   * listing, so `base`, `neededIndex` and `uploadedBytes` must be the values from before the listing began.
+   */
+  scheduleBaseSnapshot(
+    { clusterId, spans }: ArchivedHistory,
+    base: string | null,
+    neededIndex: LogIndex,
+    uploadedBytes: number,
+  ): void {
+    const { log, retentionMs, minLogBytes = MIN_LOG_BYTES_FOR_NEW_BASE } = this.#parts;
+    const span = spans.at(-1);
+    const { baseBytes, logBytes } =
+      span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesOfNewestBaseAndLaterLog(span);
+    const dueBytes = Math.max(baseBytes, minLogBytes);
+    // List again when a new base may be due. `uploadedBytes` ignores compression, so that listing may come early.
+    this.relistAtUploadedBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
+    if (base === null || base !== this.latestBaseName) return;
+    if (span === undefined || span.last.index < neededIndex - 1) {
+      log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
+      this.lastRestorableIndex = span?.last.index ?? 0;
+      this.gaplessSinceIndex = neededIndex - 1;
+      this.latestBaseName = null;
+      return;
+    }
+    if (!span.bases.some(({ name }) => name === base))
+      [this.latestBaseName, this.#hashSchedule.isHashNeededNow] = [span.bases.at(-1)?.name ?? null, true];
+    if (base !== this.latestBaseName) this.#restoreTester.invalidateLastTest();
+    this.isBaseDue ||= logBytes >= dueBytes || logDurationSinceBaseMs(span) > retentionMs / 2;
+  }
+
+  async keepUploadingBasesAndHashes(): Promise<void> {
+    const [condition, queue] = [this.#condition, this.#uploadQueue];
+    const needsBase = (): boolean => this.latestBaseName === null || this.isBaseDue;
+    let seenBytes = 0;
+    while (!this.#hasEnded()) {
+      try {
+        const isHashDue = this.#hashSchedule.isDue(queue.uploadedBytes > seenBytes, condition.clock.nowMs());
+        seenBytes = queue.uploadedBytes;
+        const isReplacing = this.isBaseDue && this.#restoreTester.damage !== null;
+        if (this.latestBaseName !== null && isHashDue && !isReplacing) await this.uploadStateHash();
+        if (needsBase()) await this.#takeAndUploadBase();
+        this.#uploadFailures.recordSuccess();
+        condition.notifyAll();
+        await condition.until(
+          () => needsBase() || this.#hashSchedule.isHashNeededNow || queue.uploadedBytes > seenBytes,
+        );
+      } catch (error) {
+        // If the disk is full and no base is stored, drop the queued entries to leave the space for the base.
+        if (this.latestBaseName === null && (queue.awaitsBase ||= isDiskFull(error)))
+          this.#logReader.continueAt(0, 0);
+        if (!this.#hasEnded()) await condition.pause(this.#uploadFailures.recordAndGetBackoffMs(error));
+      }
+    }
+  }
+
+  async #takeAndUploadBase(): Promise<void> {
+    const { store, log, agentId, clock } = this.#parts;
+    const [{ clusterId }, queue] = [this.#historyName(), this.#uploadQueue];
+    const source = await this.#waitForSource();
+    const base = await source.call("TakeBase", { clusterId }, SLOW_RPC_TIMEOUT_MS);
+    const { index, revision, runningChecksum, waypoints } = base;
+    this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
+    const isWanted = (): boolean =>
+      !this.#hasEnded() && queue.nextIndexToRead > 0 && index >= this.gaplessSinceIndex;
+    if (this.gaplessSinceIndex === 0) this.#gapTracker.recordArchivingStart(index);
+    if (queue.nextIndexToRead === 0 && index >= this.gaplessSinceIndex)
+      this.positionReaderAfter(index, runningChecksum);
+    // First upload the entries up to the base. A restarted agent resumes at the base, so it would never upload them.
+    queue.requestUploadThrough(index);
+    await this.#condition.until(() => queue.nextUploadIndex > index || !isWanted());
+    if (!isWanted())
+      throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
+    const name = newBaseSnapshotName(this.#historyName(), base, `${agentId} ${clock.nowMs()}`);
+    await writeBase(store, name, downloadBaseSnapshot(source, clusterId, base, isWanted), base.totalBytes);
+    log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
+    if (!isWanted()) return;
+    if (this.latestBaseName === null) this.#gapTracker.hasCheckedForGaps = false;
+    this.latestBaseName = formatObjectName({ ...name, kind: "base" });
+    this.isBaseDue = false;
+    this.#hashSchedule.isHashNeededNow = true;
+    queue.awaitsBase = false;
+    // List the folder now to record the new base, so that later listings can detect if it is altered.
+    this.relistAtUploadedBytes = 0;
+    this.#restoreTester.requestTest();
+  }
+
+  async uploadStateHash(): Promise<void> {
+    const { store, clock, uploadIntervalMs } = this.#parts;
+    const { clusterId, branch } = this.#historyName();
+    const source = await this.#waitForSource();
+    // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
+    await readUpToDateLogPosition(source, clusterId);
+    const startMs = clock.nowMs();
+    const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, SLOW_RPC_TIMEOUT_MS);
+    const tookMs = clock.nowMs() - startMs;
+    this.#logReader.advanceLineage({ appliedIndex: index, waypoints });
+    this.#uploadQueue.requestUploadThrough(index);
+    await this.#condition.until(
+      () => this.#uploadQueue.nextUploadIndex > index || this.latestBaseName === null,
+    );
+    if (this.#hasEnded() || this.latestBaseName === null) return;
+    this.#hashSchedule.uploadedBytesAtLastHash = this.#uploadQueue.uploadedBytes;
+    await writeStateHash(store, clusterId, index, hash, branch);
+    this.#hashSchedule.recordHashUploaded(clock.nowMs(), tookMs, uploadIntervalMs);
+    this.#condition.notifyAll();
+  }
+
+  positionReaderAfter(index: LogIndex, checksum: number): void {
+    this.gaplessSinceIndex = index;
+    this.#logReader.continueAt(index + 1, checksum);
+  }
+}

@@ -1,0 +1,43 @@
+/** What a `FailoverConnection` remembers between the attempts of one call, and how much time a retry needs. */
+import type { Login } from "./login.ts";
+import type { TimeBudget } from "./budget.ts";
+import type { Endpoint } from "./endpoint.ts";
+import type { KvError } from "./errors.ts";
+import type { WriteId } from "./write-ids.ts";
+
+/**
+ * The server holds a rate-limited call, and refuses it shortly before the deadline, leaving a third of the timeout or 2
+ * s for the reply. If a retry has a very short timeout, the refusal can arrive too late, and the client cannot know
+ * whether the call took effect.
+ *
+ * The client therefore retries only if the time left is at least `factor` times the last attempt's duration, clamped to
+ * `minMs` and `maxMs`. For example, an attempt of 50 ms is retried only if 1 s is left.
+ */
+const TIME_NEEDED_FOR_OVERLOAD_RETRY = { factor: 20, minMs: 200, maxMs: 2500 } as const;
+
+/** The state that all attempts of one write share. */
+export interface WriteState {
+  id: WriteId | null;
+  mayHaveApplied: boolean;
+  /** The `retryScope` of the last attempt's endpoint. Only endpoints with the same scope can deduplicate a retry. */
+  retryScope: string | undefined;
+}
+
+export interface CallState {
+  readonly budget: TimeBudget;
+  readonly login: Login | null;
+  /** The number of attempts and failed dials so far, which determines the backoff. */
+  attemptCount: number;
+  endpoint: Endpoint | null;
+  sentAtMs: number;
+  lastError: KvError | null;
+  /** The time that must remain before the deadline for another attempt to be sent. */
+  minTimeLeftToRetryMs: number;
+  /** The addresses that answered this call with an unexpected cluster id. */
+  readonly wrongClusterAddresses: string[];
+}
+
+export function timeNeededForOverloadRetryMs(lastAttemptMs: number): number {
+  const { factor, minMs, maxMs } = TIME_NEEDED_FOR_OVERLOAD_RETRY;
+  return Math.min(maxMs, Math.max(minMs, factor * lastAttemptMs));
+}
