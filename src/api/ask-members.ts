@@ -38,7 +38,10 @@ export interface MemberAnswer<Reply> {
   readonly error: string;
 }
 
-/** Calls the member `args.to`, or else all members and merges their replies. Rejects with GrpcError or RaftKvError. */
+/**
+ * If `args.to` is set, calls only that member. If it is not set, calls all members and merges their replies. Rejects
+ * with GrpcError or RaftKvError.
+ */
 export async function askMembers<Reply>(
   request: AskMembersRequest<Reply>,
   merge: (answers: readonly MemberAnswer<Reply>[]) => Reply,

@@ -62,7 +62,7 @@ export class Members {
   }
 
   /**
-   * Returns all members. This member's name and client URLs come from its configuration, so they are correct even
+   * Returns all members. This member's name and client URLs come from its startup options, so they are correct even
    * before it has published them.
    */
   list(): readonly (Member & MemberAttributes)[] {
@@ -144,8 +144,11 @@ export class Members {
   }
 
   /**
-   * Records a member's name and client URLs. If they are already recorded, promotes the member if it is waiting to
-   * become a voter. Runs at the leader; the member repeats the call until it sees the result.
+   * Runs at the leader, and takes the first of these steps that is still needed:
+   * 1. Record the member's name and client URLs.
+   * 2. Promote the member, if it is waiting to become a voter.
+   *
+   * The member repeats its request until its own state shows that neither step is needed.
    */
   async publishAttributesOrPromote(id: MemberId, description: PublishedAttributes): Promise<void> {
     const member = findMemberById(this.#node.status().configuration, id);

@@ -56,7 +56,7 @@ const HEALTH_CHECK_PATHS = methodPathsWhere(
 );
 
 /**
- * The most open calls per connection. It is high so that a client's watches cannot use up all streams and block its
+ * The limit on open calls per connection. It is high so that a client's watches cannot use up all streams and block its
  * writes. The memory budget limits how many calls are served at once.
  */
 const MAX_OPEN_CALLS = 65_536;
@@ -221,8 +221,9 @@ export class RpcServer {
 
 function callerClassForPath(path: string): CallerClass {
   const row = METHODS.get(path);
-  // A port accepts a few spare connections beyond its limit, and may evict them unless their class is "member". Only
-  // Raft RPCs get that class. Some other peer RPCs need no credentials, so any client could use them to avoid eviction.
+  // A port accepts a few spare connections beyond its limit, and may evict them later. The class "member" protects a
+  // connection from eviction, and only Raft RPCs get it. Some other peer RPCs need no credentials. If they got the
+  // class too, any client could protect its connection by calling one.
   if (row?.rights === "raft") return "member";
   return row?.peer !== undefined || HEALTH_CHECK_PATHS.has(path) ? "probe" : "client";
 }

@@ -17,8 +17,8 @@ export const REQUIRED_PRIVILEGES = {
   /** Calls that read or write keys. Each key is also checked against the user's roles. */
   keys: { authenticated: "user", otherwise: "anybody" },
   /**
-   * Calls that affect all keys but reveal none, such as Compact. Any client may make them while authentication is
-   * disabled, because Kubernetes compacts with an ordinary client certificate.
+   * Calls that affect all keys but reveal none, such as Compact. While authentication is disabled, any client may make
+   * them. Requiring root would break Kubernetes, which calls Compact with a certificate that does not name root.
    */
   history: { authenticated: "root", otherwise: "anybody" },
   /** Calls that change the cluster or its users, or that read the whole store. */

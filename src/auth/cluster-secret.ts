@@ -84,7 +84,7 @@ function writeNewFile(path: string, text: string): void {
   }
 }
 
-/** Creates `file` as a copy of `source`, unless it exists. Throws if that fails. */
+/** Copies `source` to `file`. An existing `file` is left unchanged. Throws if the copy fails. */
 export function copyClusterSecret(source: string, file: string): void {
   // Validate the file, because the path `source` comes from another process. An attacker could name a file with known
   // content, or a pipe that blocks the read.
@@ -126,8 +126,8 @@ export class ClusterSecret {
   readonly #path: string | null;
   #secret: string | null;
   /**
-   * Caches the last result of `proofFor`. A frontend needs this HMAC for every write, but it changes only once per
-   * millisecond.
+   * Caches the last result of `proofFor`. A frontend needs a proof for every write, and all proofs for one address
+   * within one millisecond are identical.
    */
   #lastProof: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null =
     null;
@@ -139,7 +139,7 @@ export class ClusterSecret {
     this.#path = path;
   }
 
-  /** Whether the operator configured the secret. Only such a secret is valid between machines. */
+  /** Whether the operator configured the secret. A generated secret works only between processes on the same machine. */
   get isGiven(): boolean {
     return this.#configuredSecret !== null;
   }
@@ -161,14 +161,18 @@ export class ClusterSecret {
     return proof;
   }
 
-  /** Returns whether `proof`, an HMAC received at this local address, shows that the caller knows the secret. */
+  /**
+   * Returns whether the HMAC `proof` shows that the caller knows the secret. `ipAddress` and `port` are this process's
+   * end of the connection.
+   */
   verifyProof(proof: string, ipAddress: string, port: number): boolean {
     const key = this.#readSecret();
     const [time = ""] = proof.split(".", 1);
     const since = listeningSinceByPort.get(port);
     if (key === null || since === undefined) return false;
-    // A proof must not be older than the time at which this port began to listen. The wall clock may have been adjusted
-    // since then, so also compute that time from the current clock, and use the earlier of the two values.
+    // A proof must not be older than the moment when this port began to listen. `since.dayMs` records that moment, but
+    // the wall clock may have been adjusted since. So also calculate the moment as the current time minus the elapsed
+    // monotonic time, and use the earlier of the two values.
     const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
     const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
     if (!hasListened) return false;

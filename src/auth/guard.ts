@@ -37,15 +37,19 @@ export interface AuthGuardOptions {
   readonly authenticator: Authenticator;
   readonly getAuthState: () => UserAuthView;
   /**
-   * The methods that `check` skips, because `authorize` is called for them later. A forwarded call is authorized by the
-   * server that receives it. A local call is authorized once this member has applied the latest permissions.
+   * The methods that `authorizeUnlessDeferred` lets through, because they are authorized later. A frontend leaves the
+   * check to the member to which it forwards the call. A member defers the check until it has applied the latest
+   * permissions.
    */
   readonly checkedLater?: ReadonlySet<string>;
   /** Called with the client's address and the reason when a call is refused. */
   readonly onRefused?: (client: string, reason: string) => void;
 }
 
-/** The superuser, which must exist before authentication is enabled. A client certificate can also name it. */
+/**
+ * The superuser, which must exist before authentication is enabled. A client certificate with this common name counts
+ * as root.
+ */
 const ROOT_USER_NAME = "root";
 
 const DENIAL_HINTS: Readonly<Record<PrivilegeLevel, string>> = {
@@ -79,7 +83,10 @@ export class AuthGuard {
     return !this.#options.isEncrypted && !this.#options.getAuthState().isEnabled && !isUntrustedClient(call);
   }
 
-  /** Returns the caller's identity, which stays anonymous if `path` needs none. Throws GrpcError if the call is not allowed. */
+  /**
+   * Throws GrpcError if the caller may not call `path`. Returns the caller's identity. If anybody may call `path`, the
+   * credentials are not examined, so the caller stays anonymous.
+   */
   authorize(call: IdentifiableCall, path = call.header(":path") ?? ""): CallerIdentity {
     try {
       return this.#identifyAndAuthorize(call, path);
@@ -99,7 +106,10 @@ export class AuthGuard {
     }
   }
 
-  /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
+  /**
+   * Returns the caller's identity. Unlike `authorize`, this always examines the caller's certificate while
+   * authentication is disabled. A caller with invalid credentials is anonymous.
+   */
   identityOf(call: IdentifiableCall): CallerIdentity {
     if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);
     if (cachedIdentityOf(call).kind === "anonymous") this.mayCallMethod(call, call.header(":path") ?? "");

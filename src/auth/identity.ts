@@ -6,11 +6,12 @@
  *
  *   server       the process itself, which may do everything.
  *   user NAME    a client with a certificate. Client tokens are forwarded unchanged.
- *   anonymous    any other client. This needs no proof.
- *   stranger     an anonymous client that may be remote. It cannot access keys until authentication is enabled.
+ *   anonymous    a client without a certificate.
+ *   stranger     like anonymous, but possibly remote, so it cannot access keys until authentication is enabled.
  *
- * The proof is a server certificate, or `raftkv-proof` (cluster-secret.ts). A call without `raftkv-as` never gets
- * server privileges, so a frontend that forgets to name its client does not lend its own privileges to that client.
+ * To claim `server` or `user`, the sender must prove that it is a cluster process, with a server certificate or with
+ * `raftkv-proof` (cluster-secret.ts). A call without `raftkv-as` never gets server privileges, so a frontend that
+ * forgets to name its client does not lend its own privileges to that client.
  */
 import type { X509Certificate } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
@@ -50,8 +51,8 @@ const CLUSTER_SECRET_PROOF_HEADER = "raftkv-proof";
 const CLIENT_ADDRESS_HEADER = "raftkv-from";
 const CLIENT_SOURCE_PORT_HEADER = "raftkv-port";
 /**
- * Methods that are forwarded with the client's address, for login rate limits, authors of revisions and events, and
- * load accounting.
+ * Methods that are forwarded with the client's address. The member needs the address to throttle logins, to account for
+ * load, and to record who caused a revision or an event.
  */
 const PATHS_FORWARDING_CLIENT_ADDRESS = methodPathsWhere(
   ({ rights }, path) =>
@@ -88,8 +89,8 @@ export function cachedIdentityOf(call: IdentifiableCall): CallerIdentity {
 }
 
 /**
- * Returns the object on which the caller's identity is cached. `call.record` is preferred, because all copies of a call
- * share the same record.
+ * Returns the object on which the caller's identity is cached. Handlers sometimes copy a call object, for example to
+ * shorten its deadline. The copy shares `call.record` with the original, so the record is preferred.
  */
 function identityCacheOf(call: IdentifiableCall): IdentityCache {
   return call.record ?? call;
@@ -107,7 +108,7 @@ export interface AuthenticatorOptions {
   readonly secretPath: string | null;
   /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
   readonly distrustsClients?: boolean;
-  /** This process's peer certificate. Its key usage decides which certificates count as a peer's (`isPeerCertificate`). */
+  /** This process's peer certificate. If it lacks the key usage serverAuth, peers may lack it too (`isPeerCertificate`). */
   readonly ownCertificate?: X509Certificate | null;
 }
 
@@ -137,8 +138,9 @@ export class Authenticator {
   }
 
   /**
-   * Authenticates the caller. `userOf` resolves a token or throws GrpcError; if it is null, tokens are ignored. Throws
-   * GrpcError if the caller claims to be a cluster process and cannot prove it.
+   * Authenticates the caller. Throws GrpcError if the caller claims to be a cluster process and cannot prove it.
+   *
+   * `userOf` returns a token's user, or throws GrpcError. Pass null for `userOf` to ignore tokens.
    */
   identify(call: IdentifiableCall, userOf: ((token: string) => ByteString) | null): CallerIdentity {
     const named = this.#claimedIdentity(call);
@@ -173,7 +175,10 @@ export class Authenticator {
     };
   }
 
-  /** Returns the client's IP address. For methods in `PATHS_FORWARDING_CLIENT_ADDRESS`, this is the original client even behind a frontend. */
+  /**
+   * Returns the client's IP address. A frontend sends the original client's address in a header, for the methods in
+   * `PATHS_FORWARDING_CLIENT_ADDRESS`. The header is used only if it comes from a trusted proxy.
+   */
   clientAddressOf(call: IdentifiableCall): string {
     const from = call.header(CLIENT_ADDRESS_HEADER);
     const client = this.#connectionCredentials(call.connection);
@@ -237,8 +242,9 @@ export class Authenticator {
     if (who === null)
       return client.isFromServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
     if (!client.isFromServer && !this.#hasValidClusterSecretProof(call, client)) {
-      // A CLI command that uses a server certificate always sends `raftkv-as: server`. A client port does not accept
-      // that claim, so treat the caller as the user that the certificate names.
+      // A CLI command that uses a server certificate always sends `raftkv-as: server`. On a client port, no certificate
+      // grants server privileges, because client certificates often allow server usage too. So treat the caller as the
+      // user that the certificate names.
       const isOwnCall = who === "server" && client.hasServerCertificate === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }

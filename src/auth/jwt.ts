@@ -18,8 +18,8 @@ export interface JwtSignerAndVerifier {
 }
 
 /**
- * Loads the JWT keys. Rejects with RaftKvError "invalidArgument" if a key is unreadable, or does not match the
- * algorithm or the other key.
+ * Loads the JWT keys. Rejects with RaftKvError "invalidArgument" if a key is unreadable or does not suit the algorithm,
+ * or if the private and the public key are not a pair.
  */
 export async function loadJwtKeys(settings: JwtSettings): Promise<JwtSignerAndVerifier> {
   // The JWT library is loaded lazily, because most processes never need it.

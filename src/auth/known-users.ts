@@ -14,7 +14,7 @@ export class KnownUsers {
   #authStateFromPeer: AuthState | null = null;
   #fallbackIfAuthDisabled: AuthState | null = null;
 
-  /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
+  /** `saved` is the content of the users file at startup. `save` replaces that file durably, and never rejects. */
   constructor(machine: AuthAndStore, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
     this.#stateMachine = machine;
     this.#savedAuth = saved;
@@ -45,9 +45,10 @@ export class KnownUsers {
   }
 
   /**
-   * Temporarily overrides this server's users and roles, without saving the overrides.
-   * - `users` is another member's auth state. It is used while it is newer than the local state.
-   * - `fallback` is used if `users` is null or not newer, and authentication is disabled in the local state.
+   * Temporarily overrides this server's users and roles, without saving the overrides. The first match is used:
+   * 1. `users`, another member's auth state, if it is newer than the local state.
+   * 2. The local state, if it has authentication enabled or `fallback` is null.
+   * 3. `fallback`. It serves to deny access when a peer has authentication enabled but withholds its users.
    */
   setAuthOverrides(users: AuthState | null, fallback: AuthState | null): void {
     this.#authStateFromPeer = users;
@@ -69,7 +70,7 @@ export class KnownUsers {
     return this.#pendingSave;
   }
 
-  /** Resolves when all changes that this server has applied are saved. */
+  /** Resolves when the users file has all changes to users and roles that this server has applied. */
   whenSaved(): Promise<void> {
     return this.#pendingSave;
   }

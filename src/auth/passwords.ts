@@ -15,14 +15,20 @@ import { pause, type Clock } from "../base/clock.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
-/** etcd's default cost. Passwords use bcrypt because etcd can verify no other hash. */
+/**
+ * The same work factor as etcd's default. Passwords use bcrypt, etcd's only hash, so that they still work if the data
+ * moves to etcd.
+ */
 export const DEFAULT_BCRYPT_COST = 10;
 /** bcrypt ignores the bytes of a password beyond this length. */
 const MAX_BCRYPT_PASSWORD_BYTES = 72;
 /** OWASP's recommended parameters, for passwords too long for bcrypt. Release 0.1 used Argon2 for all passwords. */
 const ARGON2_OPTIONS = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
-/** A dummy bcrypt salt and digest, checked for unknown users so that timing does not reveal whether a user exists. */
+/**
+ * A dummy bcrypt salt and digest. If a login names an unknown user, its password is compared with this hash, so that
+ * timing does not reveal whether a user exists.
+ */
 const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** The delay after a wrong password before the next attempt for the same user and address. */
@@ -36,9 +42,9 @@ const MAX_QUEUED_HASHES = 50_000;
 /** The limit on queued login attempts for one user from one address. */
 const MAX_QUEUED_PER_USER_AND_ADDRESS = 5;
 /**
- * Once this many addresses have queued logins for one user, every password is checked with the slow hash instead of the
- * cache. Guesses are throttled only per address, so an attacker with many addresses could otherwise test them quickly
- * against the cache.
+ * If logins for one user are waiting from this many client addresses, the cache of verified passwords is bypassed, and
+ * every password is checked with the slow hash. Guesses are throttled only per address, so an attacker with many
+ * addresses could use the cache to test guesses quickly.
  */
 const MIN_CLIENT_IPS_TO_FORCE_SLOW_HASH = 10;
 const MAX_CACHED_PASSWORDS = 10_000;
@@ -157,8 +163,9 @@ export class PasswordService {
     let check = this.#inFlightChecks.get(name);
     if (check === undefined) {
       const logins: LoginCall[] = [];
-      // A cancelled login is not hashed, but still incurs the failure delay. Otherwise a client could guess quickly by
-      // cancelling each login that the cache does not confirm at once.
+      // If the client has cancelled the login, skip the slow hash, but still apply FAILED_LOGIN_DELAY_MS. A password in
+      // `#verifiedPasswords` is confirmed at once. Without the delay, a client could guess quickly by cancelling every
+      // login that is not confirmed at once.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
           ? Promise.reject(LOGIN_CANCELLED_ERROR)
@@ -217,8 +224,8 @@ async function passwordMatchesHash(
   const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${DUMMY_HASH}`;
   // Bun throws on an empty password, so hash a placeholder. An empty password never matches.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
-  // Truncate a long password for bcrypt, as older releases of etcd did when they hashed it. Bun would otherwise verify
-  // a digest of the whole password.
+  // bcrypt takes at most 72 bytes. Older releases of etcd truncated a longer password, whereas Bun shortens it by
+  // hashing it first. Truncate it here, so that etcd's hashes match.
   const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_PASSWORD_BYTES;
   // Treat a malformed hash, on which Bun throws, as a mismatch. Data imported from etcd can contain such hashes.
   const isSame = await hasher.verify(given.subarray(0, length), checked).catch(() => false);

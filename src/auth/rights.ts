@@ -114,8 +114,8 @@ export class Authorizer {
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
     const { call, identity } = holder;
-    // A call that began before authentication was enabled was never authenticated. Authenticate it now, because it may
-    // have a certificate or the cluster secret.
+    // If authentication was still disabled when the call began, its credentials were not examined, and it counts as
+    // anonymous. Examine them now, because the caller may have a certificate or the cluster secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
     return this.reportRefusal(call, permissionDeniedError(call, identity));
   }
@@ -145,8 +145,9 @@ export class Authorizer {
   }
 
   /**
-   * Returns whether the caller still has the name `user`, which `userOf` returned earlier. The name can change if
-   * authentication was enabled in between. Call `allows` first, which refreshes the caller's identity.
+   * `user` is an earlier result of `userOf(call)`. Returns whether the call still belongs to that user. For example, a
+   * call that counted as anonymous can belong to a named user once authentication is enabled. Call `allows` first,
+   * which refreshes the caller's identity.
    */
   isCallerUnchanged(call: RemoteOrInternalCall, user: ByteString): boolean {
     return (
@@ -158,7 +159,10 @@ export class Authorizer {
     return isRemoteCall(call) ? formatWriteAuthor(this.#guard.authenticator.clientAddressOf(call), user) : "";
   }
 
-  /** Returns the parts of a range's history that an already authenticated caller may read. Throws GrpcError if there are none. */
+  /**
+   * Returns for which keys in `range` the caller may read the history, and whether it may see the writers' addresses.
+   * The caller must already be authenticated. Throws GrpcError if it may read none of the keys.
+   */
   historyVisibilityOf(call: IdentifiableCall, range: KeyRange): HistoryVisibility {
     const { auth } = this.#authSource;
     const identity = cachedIdentityOf(call);
@@ -240,7 +244,10 @@ export class Authorizer {
     for (const listener of this.#permissionListeners) listener();
   }
 
-  /** Returns the user name to record. With authentication enabled, a cluster process is recorded as root. */
+  /**
+   * Returns the user name to record as the author of a write. With authentication enabled, a member or frontend that
+   * calls on its own behalf is recorded as root.
+   */
   #recordedUserName(identity: CallerIdentity): ByteString {
     if (identity.kind === "user") return identity.name;
     return identity.kind === "server" && this.isAuthEnabled ? "root" : ANONYMOUS_USER_NAME;

@@ -6,7 +6,7 @@ import type { StandbyState } from "../engine/kv/standby/standby-step.ts";
 import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
-/** Caches whether the users are stale in each standby state, so that the standby's notes are not decoded on every read. */
+/** Caches the result of `hasStaleUsers` per StandbyState object, so that the standby's notes are not decoded on every read. */
 const hasStaleUsersCache = new WeakMap<StandbyState, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */

@@ -1,6 +1,6 @@
 /**
  * Issues and verifies login tokens. A token contains the user name and the revision at which the password was set. The
- * signing key is replicated, so every member can verify it. Tokens therefore survive restarts, failovers and role
+ * signing key is replicated, so every member can verify every token. Tokens therefore survive restarts, failovers and role
  * changes, but a password change invalidates them. If JWT keys are configured (jwt.ts), a token is a JWT with etcd's
  * claims.
  */
@@ -118,8 +118,8 @@ export class Tokens {
       claim.isRejectedForClockSkew = true;
     if (claim.isRejectedForClockSkew === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
-    // A JWT may contain a later revision than the password's, because external issuers put the current auth revision
-    // into their tokens.
+    // RaftKV's own tokens carry the auth revision at which the password was set. An external JWT issuer uses the
+    // current auth revision instead, which may be higher.
     const isCurrent =
       this.#options.jwt === undefined
         ? claim.authRevision === passwordRevision
@@ -142,8 +142,9 @@ export class Tokens {
   }
 
   /**
-   * Evicts cached tokens. A token that was renewed, or rejected for clock skew, stays until it expires, because only
-   * the cache records the renewal or rejection.
+   * Evicts cached tokens. Two kinds of tokens stay until they expire, because only the cache knows their state:
+   * - With `isRenewedByUse`, each use extends a token's lifetime. Eviction would lose the extension.
+   * - A token that was rejected for clock skew must stay rejected. After eviction, it could be accepted again.
    */
   #evictTokens(): void {
     const nowMs = this.#nowMs();
@@ -168,8 +169,8 @@ function wasClockSetBack(claim: TokenClaims, { store }: AuthAndStore): boolean {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
     return next !== null && next.timeMs < timeMs - MAX_CLOCK_SKEW_MS;
   } catch (error) {
-    // If the revision's timestamp is damaged, reject the token. The client can log in again, and its new token does not
-    // depend on that timestamp.
+    // If the revision's timestamp is damaged, reject the token. The client can log in again. The new token is checked
+    // against the first revision after the new login, so the damaged timestamp is not read again.
     if (error instanceof DamagedValueError) return true;
     throw error;
   }

@@ -85,8 +85,8 @@ async function readEtcdSnapshot(
 }
 
 /**
- * Yields the checkpoint at the start of a backup. A checkpoint is text, so a zero byte proves that the file is not a
- * valid backup.
+ * Yields the checkpoint at the start of a backup. Unlike the rest of the file, the checkpoint is text. So a zero byte
+ * before the checkpoint's end proves that the file is not a valid backup.
  */
 async function* takeChunksUntilCheckpointEnd(
   path: string,

@@ -42,7 +42,7 @@ export class SpillFile<Item> implements AsyncDisposable {
     collectGarbageIfDue(bytes.length);
   }
 
-  /** Yields the batches between two offsets, as they were appended. */
+  /** Yields the batches between two file offsets, oldest first. Each batch has the items that were appended together. */
   async *batches(start: number = 0, end: number = this.#sizeBytes): AsyncGenerator<readonly Item[]> {
     for (let at = start; at < end;) {
       const length = (await this.#read(at, LENGTH_PREFIX_BYTES)).readUInt32LE();

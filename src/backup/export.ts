@@ -55,8 +55,8 @@ function formatKeyAsJsonLine({ leases }: RevisionStore, { key, value, lease }: L
 }
 
 /**
- * The TTL to export for a key of a past revision if its lease has ended, so that the real TTL is unknown. Without a
- * TTL, an import would make the key permanent.
+ * When a past revision is exported, a key's lease may have ended, and its TTL may no longer be known. The key gets this
+ * TTL instead. Without a TTL, an import would make the key permanent.
  */
 const FALLBACK_LEASE_TTL_SECONDS = 1;
 

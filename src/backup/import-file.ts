@@ -1,5 +1,5 @@
 /**
- * Finds the records (records.ts) in a file for `raftkv import`, without holding it in memory. The file has one record on
+ * Streams the input file of `raftkv import`, and splits it into key-value records (records.ts). The file has one record on
  * each line, or else consists of any number of the following JSON values, with any white space:
  *
  *   {"header":{…},"kvs":[RECORD,…],"count":2}   etcdctl get -w json
@@ -12,7 +12,7 @@ import { JsonCursor } from "./json-cursor.ts";
 import { readJsonLines } from "./json-lines.ts";
 import { decodeImportRecord, type ImportLine } from "./records.ts";
 
-/** How many bytes are peeked to detect the format: enough for the first field of an object. */
+/** How much of the file's start is examined to detect its format: enough for the first field name of a JSON object. */
 const FORMAT_DETECTION_BYTES = 128;
 const ETCD_RESPONSE_START_PATTERN = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const JSON_DOCUMENT_START_PATTERN = /^\s*(?:\[|\{\s*\n)/;

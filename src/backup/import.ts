@@ -23,7 +23,7 @@ interface LineBatch {
   bytes: number;
 }
 
-/** The size limit of the keys and values in one write call. A larger line is sent alone. */
+/** The size limit of the keys and values in one write call. A line that exceeds the limit by itself gets its own call. */
 const MAX_BATCH_BYTES = 256 * 1024;
 
 const MAX_PUT_MANY_LINES = 1024;
@@ -138,7 +138,10 @@ async function retryWhileOverloaded(call: () => Promise<void>, timeoutMs: number
   }
 }
 
-/** Writes lines with the same TTL atomically. A single line is sent as a plain Put, so only Put's size limit applies to it. */
+/**
+ * Writes all `lines` in one atomic call. They must all have the same TTL. A single line is sent as a plain Put, so only
+ * Put's size limit applies to it.
+ */
 async function importLinesAtomically(
   lines: readonly ImportLine[],
   isPlain: boolean,

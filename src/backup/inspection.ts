@@ -32,7 +32,7 @@ import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
 import { openFileFromOffset, verifyPart } from "../engine/storage/values/segment-reading.ts";
 import { readRequiredFile } from "../engine/storage/recovery/log-recovery.ts";
 
-/** The reason why a file cannot be used. It is serialized to JSON as its message. */
+/** The reason why a file cannot be used. JSON output shows only the `message` string. */
 export class UnusableFileReason {
   readonly message: string;
   readonly code: "damaged" | "newer";
@@ -71,10 +71,7 @@ export type FileContent =
       /** `format` and `revision` are set only for a backup file. */
       readonly format?: "etcd" | "RaftKV";
       readonly revision?: number;
-      /**
-       * The backup's users whose password hash is not bcrypt, so that etcd could not authenticate them. Absent if there
-       * are none.
-       */
+      /** The backup's users whose password hash is not bcrypt. These users could not log in to etcd. Absent if there are none. */
       readonly usersWithoutBcrypt?: readonly string[];
     }
   /** A segment's keys or values file. Only the bytes that the checkpoint refers to are checked. */
@@ -319,7 +316,7 @@ async function readCheckpointInfo(
   };
 }
 
-/** Checks a checkpoint and the records of its segments. It holds their index in memory, but no values. */
+/** Checks a checkpoint and the records of its segments. The check loads the store's key index into memory, but no values. */
 export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FileInspection> {
   const { path, segmentNumbers } = checkpoint;
   return inspectFile(path, async () => {
@@ -368,7 +365,8 @@ export async function inspectSegments(
 }
 
 function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
-  // Show a file with an incomplete header as empty. `predictServerStartup` decides whether a crash could have left it that way.
+  // Show a file with an incomplete header as empty. `predictServerStartup` decides whether a crash explains the
+  // incomplete header.
   if (hasIncompleteHeader(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
   const { header, lastPosition } = scanFormat1LogFile(path, bytes, () => {});
   return { kind: "log", firstIndex: header.firstIndex, lastIndex: lastPosition.index };

@@ -4,7 +4,7 @@
  *   {"key":"greeting","value":"hello"}
  *   {"key":"session/42","value":"alice","ttl":30}
  *
- * `ttl` is in seconds. A key that has it is deleted when its lease has not been renewed for so long.
+ * `ttl` is the TTL of the key's lease, in seconds. A key without a lease has no `ttl`.
  */
 import { bytesToJson } from "../base/json-bytes.ts";
 import {

@@ -18,7 +18,7 @@ const LEADER_POLL_INTERVAL_MS = 200;
  */
 const LEADER_WAIT_MS = 3000;
 
-/** A snapshot that a server took on request. */
+/** A snapshot that a server has created for this client to download. */
 export interface DownloadableSnapshot extends Disposable {
   /** The leader's id. If the cluster has no leader, the id of the server that took the snapshot. */
   readonly serverId: number;

@@ -76,7 +76,8 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
   return {
     ReadLog: async (args, call) => {
       const reply = await readLog(context, args);
-      // Check permissions again, because the entries just read may have revoked them.
+      // The entries just read may have revoked the caller's right to call this method, so check that right again.
+      // NO_PERMISSIONS_REQUIRED only skips the checks on keys.
       authorizer.check(call, NO_PERMISSIONS_REQUIRED);
       return { ...reply, clientUrls: otherMemberUrls(context, call) };
     },
@@ -237,7 +238,8 @@ async function takeBaseSnapshot({ node, snapshots }: BackupContext): Promise<Bas
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
   const mark = source === null ? null : node.logFeed.stateSummaryAt(source.info.position.index);
-  // Check again, because the cluster may have become a standby while the snapshot was being taken.
+  // Check again. While the snapshot was being taken, the cluster may have become a standby that has not loaded its
+  // source yet.
   requireStandbyLoaded(node);
   if (
     source === null ||

@@ -2,9 +2,9 @@
  * The stages of a gRPC call at a member. The method's declaration (net/methods.ts) configures each stage, and the
  * stages share the call's `record`.
  *
- *   admit       checks the kind of caller, unless permissions are checked later (auth/guard.ts)
+ *   admit       checks that the caller may call the method (auth/guard.ts); some methods leave this to "authorise"
  *   decode      decodes the request, once (request.ts)
- *   limit       applies the rate limits of the requested keys, if access is allowed (../limits/rate-gate.ts)
+ *   limit       applies the keys' rate limits (../limits/rate-gate.ts); a call without access to the keys is not charged
  *   authorise   checks the latest permissions
  *   handle      runs the handler
  *   answer      sends the response (responses.ts) or an error status

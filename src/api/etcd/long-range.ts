@@ -18,8 +18,8 @@ const BYTES_PER_UNSENT_KEY_VERSION = 8;
 const CANCELLED_ERROR = new GrpcError(STATUS.cancelled, "context canceled");
 
 /**
- * Runs a generator to completion, sharing the event loop with other calls. The generator may yield the number of key
- * versions that it currently references. Their memory is charged to the call.
+ * Runs a generator to completion, sharing the event loop with other calls. If the generator yields a number, that is
+ * how many key versions it currently holds. The memory for these key versions is charged to the call.
  */
 export async function runStepsWithMemoryBudget<R>(
   queue: FairScheduler,
@@ -50,7 +50,7 @@ export async function runStepsWithMemoryBudget<R>(
  * Runs a generator to completion, sharing the event loop with other calls. The first step runs at once. Rejects with
  * GrpcError if `pin` expires or `call` ends.
  *
- * Unlike `runStepsWithMemoryBudget`, this reserves no response memory, so it suits long-lived calls such as Lock.
+ * Unlike `runStepsWithMemoryBudget`, this reserves no response memory, which a long-lived call such as Lock would keep from other calls.
  */
 export async function runStepsOnQueue<R>(
   queue: FairScheduler,

@@ -1,6 +1,6 @@
 /**
- * Encodes large results in chunks, as the client reads them. The output equals that of kv/txn/result-codec.ts. Protobuf
- * puts a message's length before its content, so all sizes are computed first.
+ * Encodes a large result one chunk at a time, only as fast as the client reads. The output equals that of
+ * kv/txn/result-codec.ts. Protobuf puts a message's length before its content, so all sizes are computed first.
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";

@@ -85,7 +85,7 @@ export class StoreAccess {
     return this.runLinearizableRead(call, needs, () => {});
   }
 
-  /** Waits for a linearizable read, checks the caller's permissions for `keys`, then runs `handle`. */
+  /** Waits until this member has caught up to a read index, checks the caller's permissions for `keys`, and runs `handle`. */
   catchUpAuthorizeAndRun<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
     return this.runLinearizableRead(call, this.#authorizer.permissionsForKeys(keys), handle);
   }
@@ -137,9 +137,9 @@ export class StoreAccess {
   }
 
   /**
-   * Registers a handler that must run on the leader. Returns a function with which any member can send it a request.
-   * The returned function resolves to the encoded response without its header. It rejects with GrpcError, for example
-   * if the caller lacks a permission.
+   * Registers a handler that must run on the leader. Returns a function that calls the leader's handler from any
+   * member. The returned function resolves to the encoded response without its header. It rejects with GrpcError, for
+   * example if the caller lacks a permission.
    */
   registerLeaderHandler(
     path: string,
@@ -374,8 +374,8 @@ function errorForWriteOutcome(
 ): GrpcError {
   switch (outcome.kind) {
     case "unknown":
-      // Return a timeout instead of ANSWER_LOST_ERROR, because a frontend can still learn the outcome by retrying with the
-      // same retry ids.
+      // A frontend can still learn the outcome by retrying with the same retry ids. It retries after this plain
+      // timeout, whereas ANSWER_LOST_ERROR would make it give up.
       return etcdError("request timed out");
     case "timedOut":
       if (outcome.refusal === "overloaded") return etcdError("too many requests");

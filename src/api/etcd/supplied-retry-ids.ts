@@ -16,8 +16,10 @@ export interface CallerSuppliedRetryIds {
   /** The only user who may use these ids, or "" for any user. */
   readonly userOwningRetryIds: ByteString;
   /**
-   * A store revision from before the write's first attempt, or null if no earlier attempt can have taken effect. The
-   * member uses it to check whether the first attempt's result may already have been evicted from the session.
+   * For a retry, a store revision from before the write's first attempt. If the retry window no longer reaches back to
+   * this revision, the member may be unable to detect that the write was already applied.
+   *
+   * null skips that check, for example on a first attempt.
    */
   readonly revisionBeforeFirstTry: number | null;
 }
@@ -28,7 +30,10 @@ const NO_RETRY_IDS: CallerSuppliedRetryIds = {
   revisionBeforeFirstTry: null,
 };
 
-/** Caches the last session id. A client's calls tend to arrive together, so this avoids most hashing. */
+/**
+ * A session id is a SHA-256 hash of the client's metadata. A client's calls tend to arrive together, so the last id is
+ * cached.
+ */
 let lastParsedSession = { name: "", routerId: 0, user: "" };
 
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
@@ -46,8 +51,8 @@ export function suppliedRetryIdsOf(call: { header(name: string): string | null }
 }
 
 /**
- * Parses a client's retry ids. The session id depends only on the metadata, not on the authenticated user, so a member
- * that has not yet applied AuthEnable derives the same id.
+ * Parses a client's retry ids. The session id is derived from the secret and the user name in `text`. The user that the
+ * call authenticates as plays no part, so a member that has not yet applied AuthEnable derives the same id.
  */
 function parseClientRetryIds(text: string): CallerSuppliedRetryIds {
   const { secret, user, callNumber, oldestPendingCall, sinceRevision } = parseRetryIdsHeader(text);

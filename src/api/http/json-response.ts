@@ -89,8 +89,8 @@ export class JsonResponseConverter implements ResponseHandler {
   async *#streamResponses(type: protobuf.Type): AsyncGenerator<string, void> {
     while (await this.#waitForBytes(1)) {
       const byteLength = (await this.#takeBytes(LENGTH_PREFIX_BYTES)).readUInt32BE(1);
-      // A response in the "raft" dialect is always converted whole. That dialect includes default values, so converting
-      // in parts would repeat every field in each part.
+      // A response of RaftKV's own API (the "raft" dialect) is always converted whole. Its JSON includes default
+      // values, so converting in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await this.#takeBytes(byteLength);
         yield await this.#encodeOnScheduler(bytes, () =>
@@ -249,7 +249,7 @@ function buildFieldDelimiters({ fieldsArray }: protobuf.Type): readonly FieldDel
   return labels;
 }
 
-/** Converts some of a message's fields to JSON, without the enclosing braces. */
+/** Converts the fields in `cursor`, which covers one part of a message, to JSON without the enclosing braces. */
 function fieldsToJson(type: protobuf.Type, cursor: MessageCursor, names: FieldNameWriter): string {
   let text = "";
   for (const [id, value] of jsonValuesByFieldNumber(type, cursor).entries()) {

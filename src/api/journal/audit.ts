@@ -20,7 +20,7 @@ type AuditedChange =
   | { readonly kind: ConfigurationChange["kind"]; readonly id: MemberId; readonly term: Term }
   | { readonly kind: "transfer"; readonly id?: never; readonly term?: never };
 
-/** Attributes journal events to the clients that caused them. engine/kv/history/author.ts defines the format of `author`. */
+/** Attributes journal events to their authors, the clients that caused them. engine/kv/history/author.ts encodes authors. */
 export class ClientActionAuditor {
   readonly #journal: Journal;
   readonly #clock: Clock;
@@ -32,8 +32,8 @@ export class ClientActionAuditor {
   }
 
   /**
-   * Runs `attempt`, which makes the change `subject`. While it runs, `authorOf(subject)` can find `author`, so that the
-   * change's journal event names the client that requested the change.
+   * Runs `attempt`, which tries to make a change. `subject` identifies the change. While `attempt` runs,
+   * `authorOf(subject)` returns `author`, so that the change's journal event can name the client that requested it.
    */
   async runChangeAttributedTo<Outcome extends { readonly kind: string }>(
     subject: AuditedChange,

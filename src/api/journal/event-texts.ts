@@ -2,7 +2,7 @@
 import type { JournalEvent } from "../../net/wire/wire.ts";
 
 /**
- * The possible causes of an election. The new leader observes the first five, from `start` to `noMajority`. The
+ * The possible causes of an election. A new leader can tell the causes from `start` to `noMajority` by itself. The
  * remaining causes are derived from the former leader's journal.
  */
 const ELECTION_CAUSE_TEXTS = {

@@ -12,8 +12,9 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { epochSeconds } from "../../base/observability/metrics.ts";
 
 /**
- * The timeline shows only the journal events whose kind is a key of this table. Each value is the kind that the event
- * gets when it is converted to a ClusterEvent. Events with the value null are not converted.
+ * This table has two uses:
+ * - Its keys are the kinds of journal events that the Timeline RPC returns.
+ * - Its values are the kinds that these events get in the cluster's Status reply. Status omits an event with null.
  */
 const TIMELINE_KIND_BY_JOURNAL_KIND: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   started: "restarted",

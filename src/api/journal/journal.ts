@@ -48,7 +48,7 @@ export class Journal {
   #eventList = new EventList();
   #file: RecordFile | null = null;
   #lastEventNumber = 0;
-  /** Maps each topic to the id of its current summary, which is the event that counts the topic's repeats. */
+  /** Maps each `topic` of `storeOrCountRepeat` to the id of the stored event in which that topic's repeats are counted. */
   readonly #firstEventIdByDedupKey = new Map<string, string>();
   readonly #eventsWithUnsavedRepeats = new Map<string, JournalEvent>();
   #repeatCountSaveTimer: Timer | null = null;
@@ -124,7 +124,7 @@ export class Journal {
     this.#options.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
   }
 
-  /** Stores an event, unless the journal already has a copy that is at least as complete. */
+  /** Stores an event. If its id is already known, replaces the stored copy only if `event` adds repeats or an author. */
   storeIfNewOrMoreComplete(event: JournalEvent): void {
     const known = this.#eventList.get(event.id);
     if (known !== undefined && !addsRepeatsOrAuthor(event, known)) return;

@@ -81,9 +81,9 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
  * its quorum, so that crash is dated at the member's restart.
  *
  * When the quorum is lost, every running member records that it has no leader. A member without such an event must have
- * been down already, so its crash is moved to the start of the outage. There are two exceptions:
- * - A member that was already partitioned records nothing new, although it is running.
- * - A member that has just resumed from a pause may report no leader, although the cluster has one.
+ * been down already, so its crash is moved to the start of the outage. Two cases need care:
+ * - A member that was already partitioned records nothing new. It still counts as running.
+ * - A member that has just resumed from a pause may wrongly report no leader. Its report does not start an outage.
  */
 function estimateCrashTimes(events: readonly Incident[]): void {
   let outage: { readonly timeMs: number; readonly running: Set<MemberId | undefined> } | null = null;
@@ -116,7 +116,10 @@ class OutageTracker {
   /** Outages that cannot have begun with a crash, because the unreachable member kept recording events. */
   readonly #outagesWithoutCrash = new Set<Incident>();
 
-  /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
+  /**
+   * Returns true if the event is a new incident. Returns false if it only repeats an earlier incident or was merged
+   * into one. Pass the events in chronological order.
+   */
   addIfNewIncident(event: Incident): boolean {
     const { member = -1, kind } = event;
     const open = this.#openOutages.get(member);
@@ -154,9 +157,9 @@ class OutageTracker {
       case "alarmEnded":
         return true;
       default:
-        // An event during an outage normally shows that the member has not crashed. But if its port was closed
-        // ("gone"), its process did end. The event then comes from the restarted process, which may not have recorded
-        // the crash yet.
+        // If a member records an event while its peers cannot reach it, the member has normally not crashed. But if the
+        // peers found its port closed ("gone"), its process did end. In that case the event comes from the restarted
+        // process, which may not have recorded the crash yet.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_WINDOW_MS)
           this.#outagesWithoutCrash.add(open);
@@ -189,8 +192,8 @@ function tryMergeEventIntoOutage(open: Incident, later: Incident): boolean {
   if (open.kind === "paused") return later.kind === "unreachable" && later.timeMs < open.lastMs;
   if (open.kind === "noLeader")
     return later.kind === "unreachable" && isClose && complete({ ...PARTITION_EVENT_FIELDS, id: later.id });
-  // Ignore a reported crash if the member is known to have stopped. A member with a full disk sends its stop event to
-  // its peers, but cannot save the event. At its restart it therefore believes that it crashed.
+  // A member with a full disk tells its peers that it is stopping, but cannot save that event in its own journal. At
+  // its restart it therefore wrongly reports a crash. Return true without changing `open`, which drops the crash.
   if (later.kind === "crashed") return open.kind === "stopped" || open.kind === "failed";
   return later.kind === "unreachable" || later.kind === "noLeader";
 }
@@ -202,9 +205,9 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
   /** The events since the last election that could have ended a leadership. */
   let losses: JournalEvent[] = [];
   for (const event of events) {
-    // A loss with the cause "requested" records only the start of a leadership transfer. If the same member resigns
-    // again or stops before any election, assume that the transfer failed, and discard it as a cause of the next
-    // election.
+    // A leader records an event with the cause "requested" when it starts a leadership transfer. If that member resigns
+    // or stops before any election, assume that the transfer failed. The request cannot explain the next election, so
+    // remove it from `losses`.
     if (event.kind === "resigned" || event.kind === "stopped")
       losses = losses.filter(({ member, cause }) => member !== event.member || cause !== "requested");
     if (leaderLossCause(event) !== null) losses.push(event);
@@ -212,8 +215,8 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
     const leader = event.formerLeader ?? (former?.term === event.term - 1 ? former.member : undefined);
     const loss = losses.find((each) => each.member === leader && isCauseOfElection(each, event));
     if (loss !== undefined) {
-      // If no peer noticed a crash, its event has the time of the member's restart. That time cannot be used to compute
-      // how long the cluster had no leader.
+      // A crash that no peer noticed is dated at the crashed member's restart. That time cannot be used to compute how
+      // long the cluster had no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
       if (newLeaderMayHaveMissedLoss(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);
@@ -231,7 +234,10 @@ function addElectionCauses(events: readonly Incident[]): readonly JournalEvent[]
   return events.filter((event) => !explained.has(event));
 }
 
-/** Returns whether the new leader may have missed the start of the leaderless period, for example while it was paused. */
+/**
+ * Returns whether the new leader may have noticed late that the former leader was lost, for example because the new
+ * leader was paused. If so, the `leaderlessMs` in its election event may be too short.
+ */
 function newLeaderMayHaveMissedLoss(
   loss: JournalEvent,
   { timeMs, leaderlessMs = Infinity }: JournalEvent,

@@ -38,7 +38,7 @@ export interface RecordFileOptions {
   readonly onLoaded: (found: LoadedTextRecords) => void;
   /** Called when a read or write fails, but only once for consecutive failures. */
   readonly onIoError: (why: string) => void;
-  /** Returns the records to keep. */
+  /** Called when the file is rewritten. Returns all records that the new file must contain. */
   readonly currentRecords: () => readonly string[];
 }
 
@@ -125,7 +125,8 @@ export class RecordFile {
   async #append(records: readonly Buffer[]): Promise<void> {
     const file = await this.#options.fs.openAppend(this.#options.path);
     try {
-      // An unexpected size means that the file is torn, damaged or deleted, so rewrite it.
+      // An unexpected size means that the file is torn, damaged or deleted. Setting `#pendingRecords` to null requests
+      // a rewrite.
       if (file.size !== this.#fileBytes) return void (this.#pendingRecords = null);
       await file.append(Buffer.concat(records));
       this.#fileBytes = file.size;

@@ -80,12 +80,15 @@ class LegacyLeaderLink implements LeaderLink {
   constructor(parts: RoutingDependencies, connect: LegacyLeaderConnector) {
     this.#dependencies = parts;
     this.#connect = connect;
-    // Normal routing uses `routerId` as the session id of its retry ids, so this allocator needs a different one.
-    // `routerId` is random, so `routerId + 1` is just as unlikely to collide with another process's id.
+    // Normal routing already numbers its writes under `routerId`, so this allocator needs another id to avoid
+    // duplicates. `routerId` is random, so `routerId + 1` is just as unlikely to collide with another process's id.
     this.#retryIdAllocator = new CallIdAllocator(parts.routerId + 1);
   }
 
-  /** Assigns retry ids to a write, and routes it. `forward` later uses the ids to look up the write's original caller. */
+  /**
+   * Assigns retry ids to a write, and routes it. The write is remembered under these ids, so that the `forward()`
+   * method can find its original caller.
+   */
   async write(writes: Routing["writeRouting"], command: Command, writer: WriteCaller): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#retryIdAllocator.next();
     const key = formatCallIds(ids);
@@ -135,7 +138,8 @@ class LegacyLeaderLink implements LeaderLink {
 
   /**
    * Wraps the reply callback `settle` to detect a leader of release 0.1, which answers Forward and AskLeader with
-   * UNIMPLEMENTED. When the routing layer retries after a pause, this adapter sends the client's request instead.
+   * UNIMPLEMENTED. The routing layer retries after a pause. On that retry, this adapter replaces Forward or AskLeader
+   * with an ordinary client request.
    */
   #withLegacyLeaderDetection<R>(
     to: MemberId,

@@ -30,7 +30,7 @@ export function etcdRequestOf(command: Command): EtcdPathAndRequest | null {
     case "put":
       return encodeEtcdRequest(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });
     case "operation": {
-      // `encodeOperation` wraps the request in a RequestOp, which has no other field. Unwrap it.
+      // `encodeOperation` returns a RequestOp in which exactly one field is set: the request. Extract that field.
       const cursor = new MessageCursor(encodeOperation(command.operation));
       cursor.nextTag();
       return [OPERATION_METHODS[command.operation.kind].path, cursor.readBytes()];

@@ -9,8 +9,9 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 const DELAYED_BY_RATE_LIMIT_HEADER = "raftkv-delayed";
 
 /**
- * A frontend adds this metadata when too many of its calls are already delayed by rate limits. The member then rejects
- * a call that would have to wait, if the queue of its rate limit already exceeds GUARANTEED_QUEUE_BYTES_PER_LIMIT (rate-gate.ts).
+ * A frontend adds this metadata when too many of its calls are already delayed by rate limits. It asks the member to
+ * reject the call instead of adding it to a long queue. A queue is long if it exceeds GUARANTEED_QUEUE_BYTES_PER_LIMIT
+ * (rate-gate.ts).
  */
 export const TOO_MANY_DELAYED_CALLS_HEADER = "raftkv-crowded";
 

@@ -1,4 +1,4 @@
-/** Counts and logs the calls that reach a limit at this member, for quotas and rates alike. */
+/** Counts and logs this member's calls that exceed a quota or a rate limit. */
 import { escapeUnprintable } from "../../base/observability/printable.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
@@ -52,7 +52,7 @@ export class LimitViolationTracker {
    */
   readonly #totalViolationsByLimitKind = new Map<string, number>();
 
-  /** `limits` returns the limits that this member has applied. */
+  /** `limits` returns the limits in this member's state machine. */
   constructor(limits: () => readonly UsageLimit[], log: Logger, clock: Pick<Clock, "nowMs">) {
     this.#getLimits = limits;
     this.#log = log;

@@ -126,17 +126,18 @@ export class QuotaGate implements ProposalQuotaGate {
     // A new leader cannot judge the usage until it has applied the entries of earlier terms.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
     const most = grossQuotaUsageIncrease(store, limit.name, possible.writtenBytesByKey)[quota];
-    // A put that overwrites a key normally needs no more quota. But a partly applied entry may have deleted the key,
-    // although the store still shows it, and in-flight writes may already use the freed quota. The put would then
-    // create the key again, and could exceed the quota.
+    // A put that overwrites a key normally needs no more quota. The exception arises while an entry is partly applied:
+    // 1. The entry deletes the key, which frees quota. The store still shows the key.
+    // 2. An in-flight write takes the freed quota.
+    // 3. This put looks like an overwrite, but creates the key again and exceeds the quota.
     const mayBeSpent = machine.isApplying && this.#usageReservedByInFlightWrites(limit)[quota] > 0;
     if (most === 0 && !mayBeSpent)
       return this.#mayReuseFreedQuota(possible, limit, quota) ? "later" : "admitted";
     const used = usage.usageUnderPrefix(limit.name, quota);
     if (used === null) return "later";
     const remainingQuota = (limit[quota] ?? Infinity) - used;
-    // While an entry is partly applied, the keys that it has deleted no longer count as usage, but the store still
-    // shows them. To be safe, assume that every put creates a new key.
+    // A partly applied entry may have deleted keys. `used` already excludes these keys, but the store still shows them.
+    // A put of one of them would look like an overwrite, although it adds usage. So count every put as a new key.
     if (machine.isApplying)
       return growthIfAllKeysNew(limit.name, [possible, ...this.#inFlightWrites])[quota] <= remainingQuota
         ? "admitted"
@@ -146,7 +147,8 @@ export class QuotaGate implements ProposalQuotaGate {
     const likely = effectIfAppliedNow(store, command, possible);
     const growth = netQuotaUsageChange(store, limit.name, likely)[quota];
     if (growth > 0 && growth > remainingQuota) return "refused";
-    // A dry run must not delay the write. Return "refused" instead, which a dry run only counts and logs.
+    // A limit in dry-run mode must not delay the write, as "later" would. For that mode, "refused" is harmless: the
+    // violation is counted and logged, and the write proceeds.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
     // The write fits the quota only if two predictions hold: which branch it takes, and how much space it frees. Retry
     // later if an in-flight write changes a key on which these predictions depend.

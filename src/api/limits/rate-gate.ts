@@ -1,6 +1,7 @@
 /**
- * Holds a call back from its handler until its rate limits allow it. A rejected call has therefore had no effect, and a
- * waiting call uses no event-loop time and none of the memory budget for active calls (net/grpc/README.md).
+ * Holds a call back from its handler until its rate limits allow it. A waiting call takes no event-loop time, and does
+ * not count against the memory budget for active calls (net/grpc/README.md). A call that cannot wait any longer is
+ * rejected. It has had no effect, because its handler never got the request.
  */
 import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
@@ -26,8 +27,8 @@ import { reportsErrorsInReply } from "../calls/pipeline.ts";
 import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
 
 /**
- * The maximum total size of the requests that wait for rate limits. Further calls are rejected. They cannot wait with
- * their requests unread, because that would block their connections.
+ * The maximum total size of the requests that wait for rate limits. Further calls are rejected. Leaving their requests
+ * unread would save memory too, but would block the other calls on their connections.
  */
 const MAX_WAITING_BYTES = 64 * 1024 * 1024;
 /**
@@ -214,7 +215,8 @@ class RateLimitedCall implements CallHandler {
     call.record.rateLimitedPeriod = { beganMs: gate.dependencies.clock.nowMs(), endedMs: null };
     // Drop the decoded request while the call waits, because the memory budget does not cover it.
     call.record.decodedRequest = null;
-    // Copy a small request, so that it does not keep the whole socket buffer alive.
+    // The request points into a socket buffer. If it fills less than half of that buffer, copy it so that the buffer
+    // can be freed.
     if (request.buffer.byteLength > 2 * request.length) this.#heldRequest = Buffer.from(request);
     gate.queuedRequestBytes = bytes;
     call.chargeMemory(-request.length);
@@ -223,8 +225,8 @@ class RateLimitedCall implements CallHandler {
     const { remainingMs } = call;
     if (remainingMs === null) return;
     // Reject the call well before its deadline. The error needs time to reach the client, and a call that is admitted
-    // at the last moment needs time to run. The margin must also cover a burst, in which calls arrive late and
-    // thousands of rejections are sent together.
+    // at the last moment needs time to run. A burst needs even more margin: its calls have used up part of their
+    // timeout before they get here, and thousands of rejections must be sent together.
     const marginMs = Math.min(MAX_REJECT_BEFORE_DEADLINE_MS, remainingMs / 3);
     this.#deadlineTimer = gate.dependencies.clock.setTimer(remainingMs - marginMs, () =>
       this.#rejectAsRateLimited("has delayed the call until its deadline"),

@@ -13,7 +13,7 @@
 import type { UsageLimit, RateLimitKind } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
-/** The bucket's capacity, as the time that it takes to fill. */
+/** The token bucket holds at most the tokens that it gains in this time. */
 const BURST_WINDOW_MS = 200;
 
 /**
@@ -22,14 +22,15 @@ const BURST_WINDOW_MS = 200;
  */
 const ARRIVAL_ORDER_TOLERANCE_MS = 150;
 /**
- * A call is large if the bucket needs longer than this to refill the call's cost. A large call always waits for older
- * calls at other members, because otherwise every member would admit a large call at the same time.
+ * A call is large if the bucket needs longer than this to regain the tokens that the call costs. A large call gets no
+ * ARRIVAL_ORDER_TOLERANCE_MS: it waits as long as another member reports an older waiting call. This keeps all members
+ * from admitting a large call at the same time.
  */
 const MAX_REFILL_MS_FOR_SMALL_CALL = 100;
 
 /**
  * Calls of at least this size are spaced out even if tokens are available, because a burst of them would stall other
- * clients. The pause after such a call is half the time needed to refill its cost.
+ * clients. The pause after a call is half the time that the bucket needs to regain the tokens spent on the call.
  */
 const MIN_BYTES_TO_PAUSE_AFTER_CALL = 256 * 1024;
 const MAX_PAUSE_BETWEEN_CALLS_MS = 25;
@@ -153,7 +154,7 @@ export class RateQueue {
     return !this.#isLimitRemoved && (this.#waiters.size > 0 || this.#msUntilAdmission(waiter) > 0);
   }
 
-  /** Returns how many calls wait with the same priority. */
+  /** Returns how many waiting calls have the priority of the given waiter. */
   queueLengthFor({ priority = 0 }: RateQueueWaiter): number {
     return this.#waitersByPriority[priority].size;
   }
@@ -253,8 +254,9 @@ export class RateQueue {
   }
 
   /**
-   * Returns the next deletion that may skip the queue. Returns undefined if no deletion is waiting, or if there is no
-   * call to overtake, either here or at another member.
+   * Returns the next deletion that may skip the queue, or undefined if no deletion is waiting. Also returns undefined
+   * if skipping is pointless: all calls in this queue have the deletion's priority, and no other member reports waiting
+   * calls.
    */
   #nextDeleteCallToSkipQueue(nowMs: number): RateQueueWaiter | undefined {
     const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];

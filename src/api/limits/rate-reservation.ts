@@ -96,7 +96,7 @@ export class RateReservation {
       );
   }
 
-  /** Removes a call that will not be served from its queue, and refunds its charges. */
+  /** Takes the call out of its queue, and refunds its tokens. Use this when the call will not be served. */
   cancelAndRefund(): void {
     this.#queuedCharge?.queue.remove(this.#queuedCharge);
     this.#queuedCharge = null;

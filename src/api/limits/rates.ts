@@ -49,7 +49,7 @@ export class MemberRateLimiter {
     this.#options = parts;
   }
 
-  /** Updates the queues to match the limits that this member has applied. */
+  /** Updates the queues to match `limits`, which come from this member's state machine. */
   setLimits(limits: readonly UsageLimit[]): void {
     if (limits === this.#limits) return;
     const former = this.#queuesByLimitId;
@@ -94,7 +94,7 @@ export class MemberRateLimiter {
     return new RateReservation(charges, this.#options);
   }
 
-  /** Returns this member's usage per second of a rate limit, or null if that limit does not exist. */
+  /** Returns how many tokens per second this member's calls spend under a rate limit, or null if that limit does not exist. */
   usagePerSecond(limit: UsageLimit, rate: RateLimitKind): number | null {
     return this.#queuesByLimitId.get(rateLimitId(limit, rate))?.queue.usagePerSecond ?? null;
   }

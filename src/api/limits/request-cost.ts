@@ -22,7 +22,7 @@ export interface RequestCost {
    * branches. Only the most expensive branch is charged.
    */
   readonly accessesByTxnBranch: readonly (readonly ChargedAccess[])[];
-  /** The call's priority in the queues of write limits. */
+  /** The call's priority while it waits for a rate limit on writes. */
   readonly priority?: RateQueuePriority;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Predicts how a write would change the quota usage of a prefix, based on this member's applied state. Values are read
- * only for a transaction's comparisons.
+ * Predicts how a write would change the quota usage of a prefix, based on this member's applied state. The prediction
+ * reads no stored values, except those that a transaction compares.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -12,7 +12,7 @@ import { operationsThatWouldRun } from "../../engine/kv/txn/transaction-run.ts";
 import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
-/** The most deleted keys that are scanned to predict how much quota a write frees. Scanning more would stall the leader. */
+/** To predict how much quota a deletion frees, at most this many keys are scanned. Scanning more would stall the leader. */
 const MAX_KEYS_SCANNED_FOR_FREED_QUOTA = 10_000;
 /** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
 const MAX_STEPS_TO_PREDICT_TXN_BRANCH = 4;
@@ -139,7 +139,7 @@ export function netQuotaUsageChange(
   return sum;
 }
 
-/** Returns the total size of a key and its value, or 0 if the key does not exist. A stored key is never empty. */
+/** Returns the total size of a key and its value, or 0 if the key does not exist. An existing key always has a size above 0. */
 function storedKeyValueBytes(store: StoreReader, key: ByteString): number {
   const id = store.versionIdAt(key, store.revision);
   return id === null ? 0 : key.length + store.numericField(id, "valueLength");

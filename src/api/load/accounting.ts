@@ -14,13 +14,14 @@ import { METHODS } from "../../net/methods.ts";
 import { summarizeKeyOperation } from "./key-uses.ts";
 
 /**
- * In each second, up to this many calls are counted exactly, and further calls are sampled at random. After a second
- * with more calls than this, sampling begins with the first call. In every second, this many failed calls are also
- * exempt from sampling.
+ * The first calls of each second, up to this number, are all counted. Among the further calls, only a random sample is
+ * counted. If the previous second had more calls than this, all calls of the current second are subject to sampling.
+ *
+ * Failed calls have an extra allowance: in every second, this many are counted even while other calls are sampled.
  */
 const CALLS_PER_SECOND_BEFORE_SAMPLING = 1000;
 const DEFAULT_CALLS_PER_SAMPLE = 16;
-/** The target sample size for a second that follows one with more than CALLS_PER_SECOND_BEFORE_SAMPLING calls. */
+/** How many calls per second to sample if the previous second had more than CALLS_PER_SECOND_BEFORE_SAMPLING calls. */
 const TARGET_SAMPLES_PER_SECOND = 200;
 /** A call of at least this size is always counted, because counting is cheap compared with serving it. */
 const MIN_CALL_BYTES_TO_ALWAYS_COUNT = 32 * 1024;
@@ -51,7 +52,7 @@ export class LoadAccounting {
   readonly #dependencies: LoadAccountingDependencies;
   readonly #startMs: number;
   #perSecondBuckets: readonly PerSecondBucket[] = [];
-  /** The tables of the current second, or null before its first call. */
+  /** null until a call is counted in the current second. */
   #currentSecondTables: LoadTables | null = null;
   #endOfSecondTimer: Timer | null = null;
   #callsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
@@ -93,8 +94,8 @@ export class LoadAccounting {
 
   stop(): void {
     this.#endOfSecondTimer?.cancel();
-    // Keep calls that end after the stop from starting a new timer. A call starts one only if this field is null, so
-    // fill the field with dummy tables.
+    // Calls can still finish after `stop()`, and would start a new timer if this field were null. Dummy tables prevent
+    // that.
     this.#currentSecondTables = new LoadTables();
   }
 
@@ -138,7 +139,7 @@ export class LoadAccounting {
     const past = this.#perSecondBuckets.filter(
       (each) => each.epochSecond >= number - TOP_COMMAND_MAX_SAMPLING_SECONDS && each.epochSecond <= number,
     );
-    // If the timer fired early, the newest bucket still belongs to the current second, so keep using it.
+    // If `#endOfSecondTimer` fired early, the newest bucket still belongs to the current second, so keep using it.
     const last = past.at(-1);
     const second = last?.epochSecond === number && !last.isAddedToMinuteTotals ? past.pop() : undefined;
     for (const each of past)
@@ -165,8 +166,8 @@ export class LoadAccounting {
     this.#failedCallsLeftToCountExactly = CALLS_PER_SECOND_BEFORE_SAMPLING;
     this.#callsThisSecond = 0;
     this.#currentSecondTables = null;
-    // Only the timer at the end of a second can switch sampling off again. Begin the next second now, so that this
-    // timer runs even if no call arrives.
+    // After a busy second, calls are sampled until `#endOfSecondTimer` finds that a second was not busy. Opening the
+    // tables starts that timer. Open them now, so that exact counting resumes even if no call arrives.
     if (isBusy) this.#openTablesForCurrentSecond();
   }
 

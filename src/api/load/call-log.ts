@@ -22,7 +22,7 @@ import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 const METHOD_PATHS_EXPECTED_TO_BE_SLOW = methodPathsWhere(
   ({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path,
 );
-/** RangeStream is the only stream that should finish quickly, so it too can be logged as slow. */
+/** Normally only unary calls are logged as slow. RangeStream is the exception, because this stream should finish quickly. */
 const RANGE_STREAM_PATH = RPC.KV.RangeStream.path;
 
 /** Returns the listener for `FinishedCallPublisher`. `clock` must be the one that has timed the calls. */
@@ -97,7 +97,7 @@ export function createSlowApplyLogger(
  */
 interface LatencyBreakdown {
   readonly tookMs: number;
-  /** Time spent receiving the request and queued for the event loop. */
+  /** Time spent receiving the request, plus the time that the call waited for the event loop. */
   readonly queueMs?: number;
   /** Time spent waiting for a rate limit. It does not count towards the slow-call threshold. */
   readonly limitMs?: number;

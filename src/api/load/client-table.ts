@@ -11,7 +11,7 @@ import { copyString } from "./prefix-table.ts";
 const MAX_ROWS = 1024;
 const MAX_USER_NAME_OR_KEY_BYTES = 96;
 
-/** A representative call of a client. */
+/** The method and key of one call. A client's row shows them as an example of what the client does. */
 export interface SampleCall {
   readonly method: string;
   readonly key: ByteString;
@@ -21,12 +21,15 @@ export interface ClientRow extends CallingClient {
   readonly load: LoadCounters;
   method: string;
   key: ByteString;
-  /** The counter of a cost-weighted Boyer-Moore majority vote, which finds the method that causes most of the client's cost. */
+  /**
+   * How far `method` is ahead of the client's other methods. A call of `method` adds its cost, and any other call
+   * subtracts its cost. A call that uses up the margin replaces `method` with its own. This is the Boyer-Moore majority
+   * vote, which finds a method that causes more than half of the client's cost.
+   */
   dominantMethodCostMargin: number;
 }
 
 export class ClientLoadTable {
-  /** Whether rows were dropped. */
   hasDroppedRows = false;
   #rows = new Map<string, ClientRow>();
   /** Caches the most recently used row. Consecutive calls often come from one client, and then need no map lookup. */

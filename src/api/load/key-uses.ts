@@ -18,7 +18,7 @@ export interface KeyOperationSummary {
   readonly key: ByteString;
   /** The end of the key range, encoded as in etcd: "" for a single key, and "\0" for an unbounded range. */
   readonly rangeEnd: ByteString;
-  /** The size of the operation in the request, with its value. */
+  /** How many bytes of the request belong to this operation. For a put, this includes the value. */
   readonly bytesInRequest: number;
 }
 

@@ -90,7 +90,10 @@ export function loadService(current: CurrentCluster, own: LocalLoadSource | null
   };
 }
 
-/** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
+/**
+ * Replaces a member's reply with an error unless the reply describes the load at `atMs`. A member of release 0.3
+ * ignores `atMs` and returns its current load.
+ */
 function toErrorUnlessForRequestedTime(
   atMs: number | undefined,
   answer: MemberAnswer<TopReply>,

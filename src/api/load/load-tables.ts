@@ -62,7 +62,10 @@ export class LoadTables {
     this.prefixes.shrink(prefixRows);
   }
 
-  /** Exports the tables in a form that can be summed with other members' tables: prefix rows do not overlap. */
+  /**
+   * Exports the tables so that they can be added to other members' tables. Unlike in the tables for display, no prefix
+   * row includes the load of another row, so the sum counts nothing twice.
+   */
   shrinkAndExportForMerging(): WireLoadTables {
     this.shrink(MAX_ROWS_PER_TABLE_IN_REPLY);
     const rows = this.prefixes

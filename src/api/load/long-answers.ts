@@ -1,6 +1,6 @@
 /**
- * Reports when the last chunk of a large response has been sent. The end of the handler is too early to time such a
- * call, because the response's values are read from the store while it is sent.
+ * Reports when the last chunk of a large response has been sent, so that the call's full duration can be measured. Much
+ * of the work happens after the handler has returned, because the values are read from the store during sending.
  */
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 

@@ -59,7 +59,8 @@ export class PrefixLoadTable {
         for (let from = start, to = start + 1; from < end; from = to++) {
           const byte = rows[from]?.prefix.charCodeAt(length);
           while (to < end && rows[to]?.prefix.charCodeAt(length) === byte) to++;
-          // A row whose key is the common prefix itself has no next byte, and is merged into the remainder.
+          // A row whose key is the common prefix itself has no next byte. Add it directly to `rest`, the row for that
+          // prefix.
           const light = Number.isNaN(byte) ? (rows[from] ?? null) : fold(from, to);
           if (light !== null) rest.load.add(light.load);
         }

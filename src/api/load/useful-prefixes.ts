@@ -97,7 +97,10 @@ function childPrefixGroups({ prefix, rows }: PrefixGroup): readonly PrefixGroup[
   ];
 }
 
-/** Groups keys without slashes by the word that begins at offset `start`. All keys share their first `equal` bytes. */
+/**
+ * Groups keys without slashes by a leading word, such as "user:" in "user:17". The word begins at offset `start`.
+ * `equal` is the length of a prefix that all the keys are known to share.
+ */
 function groupByLeadingWord(
   rows: readonly PrefixRow[],
   start: number,

@@ -83,8 +83,9 @@ function isWrite({ frontend, name }: MethodDeclaration): boolean {
 }
 
 /**
- * Classifies a method for `raftkv_calls_total`. Returns null for peer calls and status polls, which are not counted.
- * Streams and blocking calls also return null, because every restart makes them fail.
+ * Classifies a method for `raftkv_calls_total`, or returns null if its calls are not counted. Peer calls and status
+ * polls are not counted. Neither are streams and blocking calls: they stay open for long, so even a routine restart
+ * would show up as failed calls.
  */
 function classifyMethod(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
@@ -288,7 +289,8 @@ export class CallMetrics {
       const { stream, untimed = false } = METHODS.get(path) ?? {};
       const type = stream === undefined ? "unary" : `${stream}_stream`;
       const labels = { grpc_type: type, grpc_service: service, grpc_method: method };
-      // Every status begins at zero, because Prometheus sees no increase in the first sample of a series.
+      // Export a counter of 0 for every gRPC status from the start. If a series first appeared with the value 1,
+      // Prometheus would not see that as an increase.
       const ended = new Map(GRPC_CODE_NAMES.keys().map((status) => [status, 0]));
       calls = {
         labels,

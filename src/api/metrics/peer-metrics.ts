@@ -79,7 +79,10 @@ export class PeerMetrics {
     this.#nowMs = nowMs;
   }
 
-  /** Returns the byte counters for calls to a peer. */
+  /**
+   * Returns the byte counters for an incoming peer call. The message is not decoded yet, so its sender is unknown. If
+   * only leaders call the method, the bytes are attributed to the current leader.
+   */
   readonly trafficOf = (id: MemberId): TrafficCounters => this.#getOrCreatePeerStats(id).traffic;
 
   /**

@@ -17,7 +17,7 @@ import { type JournalHandlers, toStatusReplyEvents } from "../journal/journal-se
 import type { CertificateExpiryMonitor } from "../../net/certificate-watch.ts";
 import { createExpiringClientCertsHandler } from "./expiring-clients.ts";
 
-/** How long WhoAmI waits for the first answer of a server. */
+/** WhoAmI asks all members at once and uses the first answer. This is the timeout of those calls. */
 const WHO_AM_I_TIMEOUT_MS = 2000;
 /** The timeout for starting a server if the caller sets no deadline. It includes the time that a new server needs to catch up. */
 const SERVER_START_TIMEOUT_MS = 30_000;
@@ -66,7 +66,10 @@ export interface FrontEndServiceOptions {
   readonly membership: MembershipProxy;
   readonly serverManager: ServerManager;
   readonly version: string;
-  /** The frontend's certificate monitor. A member omits it, and reports its certificates in its own status. */
+  /**
+   * The frontend's certificate monitor. Members serve the FrontEnd service too, but omit this option, because they
+   * report their certificates in their own status.
+   */
   readonly certificates?: Pick<CertificateExpiryMonitor, "earliestExpiry">;
   /**
    * Rejects with GrpcError unless the caller may start and stop servers on this machine. Those operations can erase a
@@ -207,8 +210,8 @@ async function clusterStatus(
 }
 
 /**
- * Fetches the caller's permissions from any member, because a routing-only frontend has no user data. Falls back to the
- * users saved on this machine.
+ * Asks all members for the caller's permissions, because a frontend that only routes calls does not know the users. If
+ * no member answers, falls back to any users that servers on this machine have saved.
  */
 function whoAmI(
   { currentCluster, rightsFromLocallySavedUsers }: FrontEndServiceOptions,

@@ -170,8 +170,9 @@ export async function getValue(
   // Put this copy of the key into the response. `request.arg` points into the request's buffer, and would keep that
   // buffer in memory until the client has read the response.
   const key = parseKey(request.arg, limits);
-  // A member that is catching up may have stale permissions, so even a LOCAL read waits for a read index. Plaintext
-  // ports are exempt, because their raft.proto clients expect LOCAL reads to work without a leader.
+  // A member that is catching up may have stale permissions, so with TLS even a LOCAL read waits for a read index. That
+  // wait needs a leader. Without TLS it is skipped for compatibility: raft.proto clients of plaintext ports expect
+  // LOCAL reads to work while there is no leader.
   if (request.consistency === "LINEARIZABLE" || (authorizer.isMemberCatchingUp && isEncrypted)) {
     call.record.raftWaitBeganAtMs = context.clock.nowMs();
     let readiness = await node.awaitLinearizableRead();

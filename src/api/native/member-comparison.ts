@@ -29,7 +29,7 @@ export function createDutyCycleLimiter(clock: Clock): <T>(job: () => Promise<T>)
   };
 }
 
-/** Returns the handler. Concurrent calls share one comparison. `node` is null at a frontend. */
+/** Concurrent CompareMembers calls share one comparison. `node` is null at a frontend. */
 export function createCompareMembersHandler(
   current: CurrentCluster,
   clock: Clock,

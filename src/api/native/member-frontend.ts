@@ -61,7 +61,7 @@ export class FrontEndServicesOnMember {
       membership: new MembershipProxy(current),
       serverManager: createDisabledServerManager("member"),
       version: context.version,
-      // No check is needed: the port's guard has already authorised the caller.
+      // This hook has nothing to do at a member, because the port's AuthGuard has already authorised the caller.
       authorizeServerControl: async () => {},
       rightsFromLocallySavedUsers: async (call) => context.rightsOf(call),
     });

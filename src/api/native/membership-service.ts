@@ -69,7 +69,10 @@ const SUCCESS = { success: true };
 
 /** The timeout of a membership change whose caller sets no deadline. */
 const DEFAULT_TIMEOUT_MS = 30_000;
-/** The reply is sent this long before the caller's deadline. The margin is capped at a tenth of the call's timeout. */
+/**
+ * A handler that is still waiting gives up this long before the caller's deadline, so that its reply arrives in time.
+ * The margin is capped at a tenth of the call's timeout.
+ */
 const DEADLINE_MARGIN_MS = 500;
 const PROBE_TIMEOUT_MS = 2000;
 const PROMOTION_RETRY_MS = 20;

@@ -96,7 +96,7 @@ function replyForWriteOutcome(outcome: AuthorizedWriteOutcome): ReplyFromFronten
 
 type CallWithDeadline = CallContext & { readonly remainingMs: number };
 
-/** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
+/** Returns a copy of `call` whose deadline is earlier, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
 export function withDeadlineLeavingTimeToReply(call: CallContext, timeoutMs: number): CallWithDeadline {
   const { timeoutMs: ms } = budgetFromNow(call.remainingMs, timeoutMs);
   return {

@@ -56,9 +56,10 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeStandbyNotes(standby.notes);
-  // A standby that took over from a lost source may have stale user accounts. The operator reviews the accounts, and
-  // confirms that by creating this role. A role is used because the standby's notes cannot change after a takeover. The
-  // name differs for each takeover, because a later standby copies all roles and would inherit the confirmation.
+  // A standby that took over from a lost source may have stale user accounts, which the operator must review. To mark
+  // the review as done, the operator creates a role with this name. The standby's notes cannot hold that mark, because
+  // they cannot change after a takeover. The name differs for each takeover, because a later standby copies all roles
+  // and would inherit the mark.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {

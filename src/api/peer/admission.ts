@@ -1,7 +1,9 @@
 /**
  * Handles the request of a server that was started with --auto-join, and adds the server as a learner. The server then
- * enters the cluster by the same rejoin procedure as a member that has lost its disk. Repeating the request is
- * harmless, because each rejoin gives the server's new files their own incarnation number.
+ * enters the cluster by the same rejoin procedure as a member that has lost its disk.
+ *
+ * Repeating the request is harmless. The learner is added only once. Each rejoin raises its incarnation number, so the
+ * cluster refuses the files of any earlier attempt.
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -41,7 +43,8 @@ export async function admitJoiningServer(
   call: CallContext,
 ): Promise<void> {
   const { node, members, authenticator } = context;
-  // Require peer credentials explicitly: without TLS and authentication, the port's guard admits every caller.
+  // If neither TLS nor authentication is enabled, AuthGuard lets anyone call this method. So check the peer credentials
+  // here.
   if (!authenticator.isFromServer(call))
     throw new RaftKvError(
       "permissionDenied",

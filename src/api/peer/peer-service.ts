@@ -38,7 +38,7 @@ export interface PeerContext extends MemberAdmissionContext {
   readonly authenticator: Authenticator;
   readonly addresses: MemberAddressBook;
   readonly onPeerVersionTooOld: (call: CallContext, why: string) => void;
-  /** Handles the Claim RPC, which tells this process that a cluster has a member configured at this process's address. */
+  /** Handles the Claim RPC, by which a cluster tells this process: "your address is in my member list". */
   readonly onClaimedAsClusterMember: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
@@ -83,8 +83,9 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     ReadIndex: async (args, call) => {
       checkRecipient(identity, args);
-      // Reject a server whose release is too old. A server of release 0.1 joins without a version check, but it must
-      // call ReadIndex while joining, so it is caught here. Clients leave `clusterId` empty, and are not checked.
+      // Reject a server whose release is too old. A joining server of release 0.1 skips the usual version check. But it
+      // cannot join without calling ReadIndex, so the version is checked here too. Clients leave `clusterId` empty, and
+      // are not checked.
       const refusal =
         args.clusterId === ""
           ? null
@@ -157,8 +158,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
         );
       await requireMemberReachable(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
-      // Read the status before awaiting the commit. The new configuration is already in effect, because it has been
-      // appended.
+      // The reply must describe the entry that was just appended. Its configuration is already in effect, so read the
+      // status now. By the time of the commit, the status may have changed again.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
       const refusal = refusalForMemberChange(id, await outcome);
       if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);
@@ -211,8 +212,9 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 }
 
 /**
- * Rejects unless a process responds at the member's configured address. Otherwise a process elsewhere, such as a clone,
- * could rejoin under that id and invalidate the real member's files.
+ * Rejects unless a process responds at the member's configured address. A rejoin invalidates the member's earlier
+ * files. If nothing responds there, the request may come from a process elsewhere, such as a clone, while the real
+ * member is merely down.
  */
 async function requireMemberReachable(
   { node, identity, ...caller }: PeerContext,

@@ -1,10 +1,10 @@
 /**
  * Stores a member's per-minute metric records in memory and in a file. The oldest records are dropped when the total
- * duration or size exceeds its limit. Retention ignores timestamps, so a clock jump drops no records. One minute can
- * have several records if the member restarted or its clock jumped back.
+ * duration or size exceeds its limit. Retention ignores timestamps, so a clock jump drops no records. If the member
+ * restarts or its clock jumps back, several records can start within the same minute.
  *
  * A record is a JSON array of two base64 strings. The first is a SeriesPoint. The second is a deflated TopReply, or ""
- * if load accounting is off. A record replaces the previous one if both have the same time.
+ * if load accounting is off. A record replaces the one directly before it if their `timeMs` is exactly equal.
  */
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { Logger } from "../../base/observability/logger.ts";
@@ -26,7 +26,7 @@ const MAX_RECORD_BYTES = 1360;
 /** The overhead per record: its checksum and newline. */
 const CHECKSUM_AND_NEWLINE_BYTES = 10;
 /**
- * The limits for the rows of the load tables in a record, as [clients, prefixes]. They are tried in order until the
+ * Each pair says how many clients and how many key prefixes a record may list. The pairs are tried in order until the
  * record fits in MAX_RECORD_BYTES.
  */
 const CLIENT_AND_PREFIX_LIMITS_TO_TRY = [

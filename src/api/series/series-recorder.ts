@@ -46,7 +46,7 @@ interface TimestampedCounters extends CallAndResourceCounters {
 export class TimeSeriesRecorder {
   readonly perMinuteStatsStore: PerMinuteStatsStore;
   readonly #dependencies: TimeSeriesRecorderDependencies;
-  /** The recent samples, each with the start time of the per-minute record that includes it. */
+  /** Each sample is also added to a per-minute record. `minuteMs` is the start time of that record. */
   readonly #recentSamples: { readonly step: SeriesPoint; readonly minuteMs: number }[] = [];
   #currentMinuteTotals: SeriesPoint | undefined;
   #currentMinuteLoad = new LoadTables();

@@ -15,7 +15,10 @@ export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   readonly clock: Clock;
   /** A random id that distinguishes this agent from other agents. */
   readonly agentId: string;
-  /** The time between the starts of two uploads. A disaster loses the writes of this interval plus one upload. */
+  /**
+   * The time between the starts of two uploads. A disaster can lose the latest writes: those made within this interval
+   * plus the duration of one upload.
+   */
   readonly uploadIntervalMs: number;
   readonly listingIntervalMs: number;
   /** Overrides MIN_LOG_BYTES_FOR_NEW_BASE, for tests. */

@@ -48,9 +48,11 @@ export async function readUpToDateLogPosition(source: SourceMember, clusterId: s
 }
 
 /**
- * Finds the archive folder whose log the cluster continues, or else chooses a new folder. `member` must be read after
- * `histories` was listed. `divergedFolders` are skipped, because their entries are known to differ from the cluster's
- * even though their lineage samples match. Rejects with RaftKvError.
+ * Finds the archive folder whose log the cluster continues, or else chooses a new folder. Rejects with RaftKvError.
+ *
+ * `member` is a member's ReadLog reply. The caller must list `histories` first, and request the reply afterwards.
+ * `divergedFolders` are skipped, because their entries are known to differ from the cluster's even though their lineage
+ * samples match.
  */
 export async function chooseHistoryToAppendTo(
   histories: readonly ArchivedHistory[],
@@ -103,8 +105,8 @@ export async function recordClusterWasNotReplaced(
     if (await isRunning())
       await writeMarker(store, {
         kind: "origin",
-        // Use the same format as the other folder's origin marker, so that a release that can read one marker can read
-        // both.
+        // This marker corrects the one in which `other` claims to have replaced `own`. Use the same format, so that a
+        // release that can read the claim can also read the correction.
         ...formatVersionFieldForMarker(findOriginMarker(other, own)?.format !== 1),
         clusterId,
         branch,

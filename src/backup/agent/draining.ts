@@ -13,8 +13,8 @@ export interface UploadWaitOptions {
   /** Resolves to whether the mounted archive volume has the base snapshot that the queued entries follow. */
   readonly volumeHasBase: () => Promise<boolean>;
   /**
-   * Resolves to whether the running cluster has applied the queued entries. If so, the next backup archives them, and
-   * the queue can be dropped.
+   * Resolves to whether the running cluster has applied the queued entries. If so, the queue can be dropped: the
+   * cluster has these writes, and they reach the archive when the agent starts to back that cluster up.
    */
   readonly clusterHasQueuedEntries: () => Promise<boolean>;
 }

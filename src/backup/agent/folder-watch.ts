@@ -46,8 +46,9 @@ export class ArchiveFolderMonitor {
   }
 
   /**
-   * Lists the backup's folder. Resolves to null if the archive's volume was replaced and the backup cannot continue on
-   * the new one. That is the case if the snapshot `base` is missing there, or if the log there diverges from `lineage`.
+   * Lists the archive folder to which this agent writes. Another volume may have been mounted at the archive's path.
+   * Resolves to null if the agent cannot continue on that volume, because the volume lacks the snapshot `base` or has a
+   * log that diverges from `lineage`.
    */
   async listOwnFolder(
     { clusterId, branch }: HistoryName,

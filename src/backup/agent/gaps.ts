@@ -10,15 +10,15 @@ const MAX_LISTED_GAPS = 3;
 
 /**
  * If two agents share an archive, the other one may still be uploading the entries before this agent's first base
- * snapshot. Those entries are not reported as a gap for one upload interval plus this time.
+ * snapshot. So this agent waits for one upload interval plus this time before it reports those entries as a gap.
  */
 const OTHER_AGENT_UPLOAD_GRACE_MS = 3000;
 
 /** Tracks the gaps in one archive folder. A gap is a range of the log that cannot be restored. */
 export class ArchiveGapTracker {
   /**
-   * Whether the folder has been listed since the agent got a usable base snapshot. Only such a listing can reveal a gap
-   * between the older objects and that snapshot.
+   * There may be a gap between the folder's older objects and the agent's base snapshot. To find out, the agent must
+   * list the folder once it has a usable base snapshot. This is true after that listing.
    */
   hasCheckedForGaps = false;
   readonly #parts: AgentParts;

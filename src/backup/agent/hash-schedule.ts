@@ -2,7 +2,10 @@
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { ArchivedHistory } from "../archive/catalogue.ts";
 
-/** While writes arrive, a hash is stored at this interval, unless hashing would take more than MAX_HASHING_DUTY_CYCLE of a member's time. */
+/**
+ * While writes arrive, the agent uploads a hash of the cluster's state to the archive at this interval. The interval
+ * grows if hashing would take more than MAX_HASHING_DUTY_CYCLE of a member's time.
+ */
 const MIN_HASH_INTERVAL_MS = 60_000;
 const MAX_HASHING_DUTY_CYCLE = 1 / 200;
 
@@ -11,10 +14,10 @@ export class StateHashSchedule {
   isHashNeededNow = false;
   /** How many bytes of the log had been uploaded when the last hash was taken. */
   uploadedBytesAtLastHash = 0;
-  /** The next periodic hash is stored with the first log upload after this time. */
+  /** The next periodic state hash is stored with the first log upload after this time. */
   #nextHashAtMs = 0;
 
-  /** Returns whether a hash is requested, or the archive has entries that the last hash does not cover. */
+  /** Returns whether a state hash is requested, or log entries were uploaded since the last state hash. */
   isLastHashOutdated(uploadedBytes: number): boolean {
     return this.isHashNeededNow || uploadedBytes > this.uploadedBytesAtLastHash;
   }

@@ -12,7 +12,7 @@ import { changesUserData } from "../../engine/kv/commands/declarations.ts";
 /** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
 const TARGET_OBJECT_BYTES = MAX_LOG_OBJECT_BYTES / 4;
-/** Internal log entries, unlike user writes, do not trigger an upload until they add up to this size. */
+/** Entries that change no user data, such as no-ops and compactions, trigger an upload only when they add up to this size. */
 const INTERNAL_ENTRIES_FLUSH_BYTES = 2 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES = 200;
 
@@ -38,7 +38,7 @@ export class LogUploadQueue {
   nextIndexToRead: LogIndex = 0;
   /** The total size of the uploaded entries, before compression. */
   uploadedBytes = 0;
-  /** Whether log uploads are paused until a base snapshot is stored, because the archive's disk is full. */
+  /** Whether log uploads are paused to leave space for a base snapshot, whose upload has failed on a full disk. */
   awaitsBase = false;
   /**
    * Whether log uploads are paused because the archive's volume was replaced. They resume when the volume with the base
@@ -142,8 +142,9 @@ export class LogUploadQueue {
   }
 
   /**
-   * Returns the batches to upload as the next log object. If possible, the last batch is one whose revision is known,
-   * because the object records the revision at its end.
+   * Returns the batches to upload as the next log object. The object's name records the store revision after its last
+   * entry, but members cannot report that revision for every batch. If possible, the object ends with a batch that has
+   * it.
    */
   #batchesForNextObject(): readonly QueuedLogBatch[] {
     let bytes = 0;

@@ -43,8 +43,9 @@ export class LogReader {
   /** When a source last served the log. Initially the reader's start time. */
   lastReadAtMs: number;
   /**
-   * The id of the cluster that has replaced the archived one, or null. If the same cluster's log has diverged from the
-   * archive, this is that cluster's own id.
+   * Set when the members' log no longer continues the archived log, and null until then:
+   * - If another cluster has replaced the archived one, this is the new cluster's id.
+   * - If the archived cluster still runs but its log has diverged, this is the archived cluster's id.
    */
   successorClusterId: string | null = null;
   /**
@@ -82,7 +83,10 @@ export class LogReader {
     this.lastReadAtMs = condition.clock.nowMs();
   }
 
-  /** Whether no member has the next entry any more. */
+  /**
+   * Whether to give up on reading the next entry. That is the case if all members have discarded it, or if at least one
+   * has and no read has succeeded for READ_FAILURE_GRACE_MS.
+   */
   get isNextEntryCompacted(): boolean {
     if (this.#sourcesLackingNextEntry.size === 0) return false;
     const isLate = this.#condition.clock.nowMs() > this.lastReadAtMs + READ_FAILURE_GRACE_MS;
@@ -235,8 +239,9 @@ export class LogReader {
       this.#runningLogChecksum === 0
         ? runningChecksum
         : entries.reduce(lineageChecksumAfter, this.#runningLogChecksum);
-    // Compare the checksum of the entries too. A VM that resumes from a memory snapshot can write different entries in
-    // the same term, which the lineage samples do not reveal.
+    // Lineage samples are taken at the start of a term, not at every entry. A VM that resumes from a memory snapshot
+    // can write different entries in the middle of a term. So also compare the running checksum, which covers every
+    // entry.
     this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.hasChecksumMismatch) return this.stopReading();
     this.#runningLogChecksum = checksum;

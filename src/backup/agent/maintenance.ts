@@ -14,7 +14,7 @@ const MAINTENANCE_INTERVAL_MS = 120_000;
 export interface ArchiveMaintenanceParts {
   readonly store: ObjectStore;
   readonly log: Logger;
-  /** Returns the time of day, which may be wrong. */
+  /** Returns the wall-clock time. This clock may be set wrongly, so it never decides alone that an object has expired. */
   readonly wallMs: () => number;
   /** The retention period: how far into the past the archive must be able to restore. */
   readonly retentionMs: number;
@@ -40,7 +40,8 @@ export async function runArchiveMaintenance(
   for (;;) {
     await condition.pause(pauseMs);
     const { uploadedBytes } = queue;
-    // Merge only after a new write, so that an idle cluster causes no merge uploads.
+    // Merge small log objects only after a new write. A merge uploads an object, and an idle cluster should not cause
+    // that.
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
     if (condition.isClosed()) return;
     const { faultyObjectCount } = maintenance;

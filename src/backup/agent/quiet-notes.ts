@@ -53,8 +53,9 @@ export class IdleMarkerWriter {
       });
     this.#wasThrottled = hasMany;
     if (hasMany && clock.nowMs() < this.#lastMarkerAtMs + THROTTLED_MARKER_INTERVAL_MS) return;
-    // Read the wall clock before asking the member. Calculating this time afterwards from the monotonic clock would be
-    // wrong if the machine was suspended in between.
+    // The marker needs a time from before the member confirms that there are no new entries, so read the wall clock
+    // now. Calculating this time later from the monotonic clock would go wrong if the machine is suspended during the
+    // wait.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
     this.#isWritingMarker = true;
@@ -76,8 +77,10 @@ export class IdleMarkerWriter {
   }
 
   /**
-   * Uploads all queued entries, and then a final idle marker. The log reader must have caught up with the cluster after
-   * the wall-clock time `agentMs`. Rejects if the marker cannot be stored.
+   * Uploads all queued entries, and then a final idle marker. Rejects if the marker cannot be stored.
+   *
+   * The caller must first read `agentMs` from the agent's wall clock, and then wait for the log reader to catch up with
+   * the cluster. That ensures that all writes up to `agentMs` have been read.
    */
   async flushLogAndWriteFinalMarker(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
@@ -88,7 +91,10 @@ export class IdleMarkerWriter {
       await this.#writeIdleMarker(history, index, timeMs);
   }
 
-  /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead cannot overstate the idle period. */
+  /**
+   * Returns the earlier of two times: `agentMs`, and the time reported by the member with which the log reader last
+   * caught up. One clock that is ahead therefore cannot overstate the idle period.
+   */
   #confirmedIdleUntilMs(agentMs: number): number {
     return Math.floor(Math.min(agentMs, this.#logReader.memberWallClockAtCatchUpMs));
   }
@@ -98,8 +104,8 @@ export class IdleMarkerWriter {
       return false;
     const { nextUploadIndex, writesUploadedThroughIndex, nextIndexToRead } = this.#uploadQueue;
     const isWriteQueued = writesUploadedThroughIndex < nextIndexToRead - 1;
-    // `index` is the archive's last entry. Accept it even if it is still in this agent's queue, which happens when
-    // another agent has uploaded it first.
+    // `index` is the archive's last entry. Another agent may have uploaded that entry while this agent still has it
+    // queued. That is fine as long as the queue holds no user writes, only entries such as no-ops.
     return !isWriteQueued && nextUploadIndex - 1 <= index && index < nextIndexToRead;
   }
 

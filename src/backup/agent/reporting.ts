@@ -1,5 +1,5 @@
 /**
- * Reports to the cluster up to which index the log is archived. The member that receives a report forwards it to the
+ * Tells the cluster the index of the last archived log entry. The member that receives a report forwards it to the
  * other members.
  */
 import { RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";

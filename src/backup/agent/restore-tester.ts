@@ -26,8 +26,8 @@ export interface TestRestoreParts {
 /** The archive under test. */
 interface ArchiveUnderTest {
   /**
-   * Waits until the archive has a recent state hash, and resolves to the name of the newest base snapshot; null if the
-   * agent ends.
+   * Waits until the archive has a hash of the cluster's state that covers the entries uploaded so far. A test restore
+   * compares its result with that hash. Resolves to the name of the newest base snapshot, or to null if the agent ends.
    */
   waitForTestableBase(): Promise<string | null>;
   requestNewBase(): void;

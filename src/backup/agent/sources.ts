@@ -29,7 +29,10 @@ const NO_ADDRESSES: ReadonlySet<string> = new Set();
 
 /** A route to one member, direct or through a frontend. */
 export interface SourceMember {
-  /** Whether the address was configured, not discovered. Only a configured address may switch the agent to another cluster. */
+  /**
+   * Whether the address was configured, not discovered. The agent switches to another cluster only if it finds that
+   * cluster at a configured address.
+   */
   readonly isAtConfiguredAddress: boolean;
   /** Calls a method of the member's Backup service. Rejects with RaftKvError. */
   call<M extends keyof ServiceRpcs["Backup"]>(
@@ -40,7 +43,7 @@ export interface SourceMember {
 }
 
 export interface SourceMembers {
-  /** The known sources, never empty. As long as a source stays in this list, it is represented by the same object. */
+  /** The known sources, never empty. Discovery keeps the objects of known sources, so callers can compare them by identity. */
   readonly all: readonly SourceMember[];
   /** Looks for members that were added or removed. */
   discoverMembers(): Promise<void>;
@@ -251,7 +254,7 @@ export class RemoteSourceMembers implements SourceMembers {
     });
   }
 
-  /** Makes a call without arguments on a connection of its own. */
+  /** Calls `rpc` with an empty request, and closes the connection afterwards. */
   async #callOnNewConnection<Response>(address: string, rpc: Rpc<object, Response>): Promise<Response> {
     using transport = this.#newTransport(address);
     return await transport.send(rpc, {}, this.#buildCallOptions(address, DISCOVERY_TIMEOUT_MS));
@@ -279,8 +282,8 @@ export class RemoteSourceMembers implements SourceMembers {
   }
 
   #newTransport(address: string): SingleAttemptTransport {
-    // Pass the credentials as a function, so that they are computed again for each new connection. A restarted server
-    // would reject an old proof of the cluster secret, because the proof was made before the server began to listen.
+    // The credentials may contain a timestamped HMAC of the cluster secret (auth/cluster-secret.ts). A restarted server
+    // rejects an HMAC from before its start. So pass a function, which computes new credentials for each connection.
     const metadata = this.#loginOptions === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,

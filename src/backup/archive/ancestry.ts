@@ -32,8 +32,8 @@ export function checkObjectAncestry(
 }
 
 /**
- * Returns whether an archive folder has objects from a log that diverges from the member's. `member` must be read from
- * an up-to-date member after the folder was listed.
+ * Returns whether an archive folder has objects from a log that diverges from the member's. The caller must list the
+ * folder first, and afterwards fetch the lineage `member` from an up-to-date member.
  */
 export function hasDivergedObjects({ objects, notes }: ArchivedHistory, member: AppliedLineage): boolean {
   return (

@@ -52,8 +52,8 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
   readonly #warnings = new Set<string>();
   #currentReplay: ArchiveReplay | null = null;
   /**
-   * Caches the archive's last revision. It is set only if the last object's name lacks the revision, so that the log
-   * had to be replayed to find it.
+   * The archive's last revision is normally in the last object's name. If the name lacks it, the log must be replayed
+   * to find it, and this field caches the result.
    */
   #cachedNewestRevision: Revision | null = null;
   /** The replays that running iterators still read, and that must therefore stay open. A replay is listed once per iterator. */
@@ -141,10 +141,13 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
     yield page;
   }
 
-  /** Yields the changes in a revision range. Warns about a gap and skips it, unless the query is for one revision. */
+  /**
+   * Yields the changes in a revision range. If the archive lacks some of the revisions, warns and skips them. A query
+   * for a single revision fails if the archive lacks that revision.
+   */
   async *changes(query: Omit<ChangesQuery, "cursor">): AsyncGenerator<ChangeBatch> {
     const last = query.lastRevision || (await this.#newestRevision());
-    // A first revision of 0 requests the whole history, including each key's version at the start of the archive.
+    // If `firstRevision` is 0, yield the whole history, including each key's version at the start of the archive.
     for (let first = query.firstRevision ?? 0; first <= last;) {
       const from = Math.max(1, first);
       const point = { kind: "revision", revision: from } as const;
@@ -235,9 +238,10 @@ export class ArchiveHistorySource implements RevisionHistorySource, AsyncDisposa
   }
 
   /**
-   * Restores the archive up to the requested revision or time, reusing the current replay if possible. If that point is
-   * not restorable, opens the next base snapshot instead, because the snapshot's uncompacted revisions may include the
-   * point.
+   * Restores the archive up to the requested revision or time, reusing the current replay if possible.
+   *
+   * If no replay of the log can reach the point, opens the first base snapshot after the point instead. A snapshot
+   * contains all revisions back to its last compaction, so the keys at the point may still be readable from it.
    */
   async #replayToPointOrNextBase(point: RevisionOrTimePoint, isExact = false): Promise<ArchiveReplay> {
     const [span, current] = [this.#findRestorableSpan(point), this.#currentReplay];

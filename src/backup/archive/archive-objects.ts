@@ -2,7 +2,7 @@
  * Writes and reads the objects of an archive (layout.ts). The given store must wrap each object in an envelope
  * (envelope.ts). The payload depends on the kind of object:
  * - base: a snapshot, as `raftkv snapshot save` writes it.
- * - log: a protobuf message whose repeated field 1 has one LogEntry of raft.proto per index in the object name's range.
+ * - log: a protobuf message with `repeated LogEntry` (raft.proto) as field 1. The object's name gives the index range.
  * - hash: a state hash as text (kv/state/state-hash.ts).
  */
 import { assert, requireDefined } from "../../base/assert.ts";
@@ -52,7 +52,7 @@ export interface LogBatch extends HistoryName {
   readonly timeMs: number;
 }
 
-/** Lists the archive, and returns one catalogue per folder. Rejects with the store's errors or NewerFormatError. */
+/** Lists the archive, and returns one history per folder. Rejects with the store's errors or NewerFormatError. */
 export async function listArchivedHistories(store: ReadableObjectStore): Promise<readonly ArchivedHistory[]> {
   return buildArchiveCatalogue(await store.list(""));
 }

@@ -114,8 +114,8 @@ export async function resolveTimeAcrossClockJumps(
 }
 
 /**
- * Returns whether the requested time is after both the archive's last entry and its last idle marker, so that writes
- * may be missing.
+ * Returns whether the requested time is after both the archive's last entry and its last idle marker. If so, the
+ * archive may lack writes from before the requested time.
  */
 export function archiveEndsBeforeTime(
   { wallMs = Date.now }: ArchiveReadContext,
@@ -146,8 +146,8 @@ export function withoutDamagedObjects(
 }
 
 /**
- * Restores a cluster's archived state at `asked`, or its latest state if `asked` is null. An object that cannot be read
- * is skipped as if it were damaged.
+ * Restores a cluster's archived state at `asked`, or its latest state if `asked` is null. If an object is damaged or
+ * cannot be read, the restore tries to get the same data from other objects.
  */
 export async function replayTo(
   readContext: ArchiveReadContext,

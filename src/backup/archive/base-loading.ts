@@ -87,7 +87,8 @@ class PrefetchingReader implements AsyncDisposable {
       if (step.done === true) return this.#unreadBytes;
       this.#unreadBytes = step.value;
       this.#prefetchedChunk = this.#chunks.next();
-      // Yield so that the prefetch can start on another thread. A prefetch error is thrown when its chunk is needed.
+      // Yield to the event loop, so that the prefetch can hand its reading and decompression to background threads. A
+      // prefetch error is thrown when its chunk is needed.
       await Promise.race([this.#prefetchedChunk.catch(() => {}), setImmediate()]);
       this.#onProgress((this.#receivedBytes += step.value.length));
     }

@@ -43,7 +43,7 @@ export interface RestorableSpan {
 export interface ArchiveGap {
   /** The last restorable state before the gap, or null. */
   readonly after: ArchivePosition | null;
-  /** The first restorable state after the gap, or null. */
+  /** The gap ends before this state, which is restorable again. null if the gap extends to the end of the archive. */
   readonly before: ArchivePosition | null;
   /** The log entries that the archive lacks. null for a gap at the start of the archive, which lacks a base snapshot instead. */
   readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
@@ -86,7 +86,7 @@ export function buildArchiveCatalogue(listing: readonly ListedObject[]): readonl
   return [...histories].toSorted((a, b) => endOf(a) - endOf(b));
 }
 
-/** Returns what these objects of one cluster can restore. */
+/** Works out from the objects of one folder which ranges of the log can be restored, and where the gaps are. */
 export function buildArchivedHistory(
   clusterId: string,
   unsorted: readonly ArchiveObject[],
@@ -105,7 +105,8 @@ export function buildArchivedHistory(
   }
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
   // Log objects may precede the oldest base snapshot merely because the first upload of a snapshot failed. That is not
-  // a gap. But if a state hash also precedes the oldest snapshot, an earlier snapshot existed and was lost.
+  // a gap. But an agent uploads state hashes only after it has stored a snapshot. So a hash that precedes the oldest
+  // snapshot shows that an earlier snapshot was lost.
   const hadBase = ({ index }: ArchivePosition): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
   const gaps = findGaps(spans, logs, Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes))).filter(
@@ -146,7 +147,8 @@ function restorableSpanFromBase(
 
 /**
  * Returns the gaps before, between and after the restorable spans. `lastIndex` is the last entry that is known to have
- * been archived. It may be the index of a state hash, because a hash is uploaded only after the entry at that index.
+ * been archived, even if its log object is now missing. For example, a hash of the state after entry 100 proves that
+ * entry 100 was archived, because the agent uploads the entry first.
  */
 function findGaps(
   spans: readonly RestorableSpan[],

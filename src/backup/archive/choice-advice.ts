@@ -4,7 +4,10 @@ import type { ArchivedHistory } from "./catalogue.ts";
 import { candidateHistories } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
-/** Returns the id "CLUSTER.BRANCH", which stays unambiguous if the cluster gets more histories. */
+/**
+ * Returns "CLUSTER.BRANCH", where BRANCH numbers the cluster's histories from 1. Unlike the cluster id alone, this id
+ * stays unambiguous if the log diverges later and a second history begins.
+ */
 export function historyIdWithBranch({ clusterId, branch }: ArchivedHistory): string {
   return `${clusterId}.${branch}`;
 }
@@ -22,8 +25,8 @@ export function commandToSaveLatestState(
 }
 
 /**
- * Returns the advice to pass --from-cluster, as text that completes the sentence "The archive …". Returns null if a
- * restore would choose the `running` history without that flag.
+ * Returns the advice to pass --from-cluster, as text that completes the sentence "The archive …". `running` is the
+ * history of the cluster that is running now. Returns null if a restore would choose that history without the flag.
  */
 export function historyChoiceAdvice(
   running: ArchivedHistory,

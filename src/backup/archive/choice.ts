@@ -29,14 +29,15 @@ export function restorePointText(point: RestoreTargetPoint): string {
   return point.kind === "revision" ? `revision ${point.revision}` : `entry ${point.index}`;
 }
 
-/** Returns the highest committed index in the name of any object or idle marker. */
+/** Returns the highest log index among the history's objects and idle markers. */
 export function lastKnownCommittedIndex({ objects, notes }: ArchivedHistory): LogIndex {
   return Math.max(objects.at(-1)?.index ?? 0, lastIdleMarkerIndex(notes));
 }
 
 /**
- * Chooses which of an archive's cluster histories to restore. The history must match `clusterId`, if given, and must be
- * one to which `point` can belong. A null point selects the history that has replaced all others.
+ * Chooses which of an archive's cluster histories to restore. A history fits if it may contain the revision, time or
+ * entry that `point` names. If `point` is null, the history that has replaced all others fits. If `clusterId` is given,
+ * the history must match it too.
  *
  * Throws RaftKvError "failedPrecondition" unless exactly one of `clusters` fits. `known` lists all histories in the
  * archive, and is used to check that a requested time is not ambiguous.
@@ -82,8 +83,8 @@ export function chooseHistoryToRestore(
 }
 
 /**
- * Filters the histories by id. "CLUSTER" matches every branch of that cluster, and "CLUSTER.1" only branch 1. null
- * matches everything.
+ * Filters the histories by id. "CLUSTER" matches all histories of that cluster, and "CLUSTER.1" only its first history.
+ * null matches everything.
  */
 export function historiesMatchingId(
   all: readonly ArchivedHistory[],
@@ -136,9 +137,12 @@ function keptRunningAfterStartOf(history: ArchivedHistory, later: ArchivedHistor
 }
 
 /**
- * Returns whether `child` may have created `revision` after it diverged from `parent`. A revision bump at the branch
- * point can have skipped revisions. To find where the child's own revisions can begin, this counts back from its first
- * restorable state to the branch point, assuming at most one revision per log entry.
+ * Returns whether `child` may have created `revision` after it diverged from `parent`. The parent's revisions do not
+ * show that, because the child may have started with a revision bump.
+ *
+ * Example: the logs diverge after index 100, and the child's first restorable state has index 110 and revision 5000.
+ * Assuming at most one revision per entry, the child started at revision 4990 or higher. So it can only have created
+ * revisions above 4990.
  */
 function mayRevisionPostdateBranching(
   child: ArchivedHistory,
@@ -149,7 +153,10 @@ function mayRevisionPostdateBranching(
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
-/** Returns whether the restore point is at or before log index `index`, as far as the object names show. */
+/**
+ * Returns true if the restore point is certainly at or before log index `index`. Only the revisions and times in object
+ * names are consulted, so false can also mean unknown.
+ */
 export function isPointAtOrBeforeIndex(
   { objects }: ArchivedHistory,
   point: RestoreTargetPoint,
@@ -181,8 +188,9 @@ export function candidateHistories(
     const reaching = clusters.filter((history) =>
       hasRevisionMatching(history, (each) => each >= point.revision),
     );
-    // Keep a history as a candidate even if it cannot restore the revision. Otherwise the restore would silently use
-    // another history, in which the same revision has different data.
+    // `covering` has the histories with objects on both sides of the revision. But the candidates are taken from
+    // `reaching`, because a history may have had the revision although it can no longer restore it. If that history
+    // were dropped, the restore would silently use another one, in which the same revision has different data.
     const covering = reaching.filter((history) =>
       hasRevisionMatching(history, (each) => each <= point.revision),
     );
@@ -281,7 +289,7 @@ function historiesActiveAt(
   return [latest, ...rivals].map(({ history }) => history);
 }
 
-/** A history's activity relative to a queried time, judging by object names. */
+/** Whether a history's cluster was active before and after a queried time, judging by the timestamps in object names. */
 interface HistoryActivity {
   readonly history: ArchivedHistory;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
@@ -310,7 +318,7 @@ function historyActivityAround(history: ArchivedHistory, timeMs: number): Histor
   };
 }
 
-/** Returns the earliest time that can be restored from a span; Infinity if it has no times. */
+/** Returns the earliest time that can be restored from a span, or Infinity if none of its objects has a timestamp. */
 export function earliestRestorableTimeMs({ first, bases, logs }: RestorableSpan): number {
   if (first.timeMs > 0) return first.timeMs;
   const times = [...bases.map(({ timeMs }) => timeMs), ...logs.map(({ firstTimeMs }) => firstTimeMs)];
@@ -330,8 +338,8 @@ export function lastSpanStartingBefore(
 }
 
 /**
- * Returns whether a span extends as far as `point`. The span must begin before `point`. `all` is the catalogue
- * including damaged objects.
+ * Returns whether a span extends as far as `point`. Assumes that the span begins before `point`. `all` is the span's
+ * whole history, including the damaged objects.
  */
 export function spanCoversRestorePoint(
   { last, logs }: RestorableSpan,
@@ -344,8 +352,8 @@ export function spanCoversRestorePoint(
       point.revision <= last.revision ||
       logs.some(({ index, revision }) => index === last.index && revision === 0)
     );
-  // A time after the archive's last entry is accepted here. `archiveEndsBeforeTime` checks later that the cluster was idle
-  // until then.
+  // A span that reaches the end of the archive counts as covering any later time. `archiveEndsBeforeTime` checks
+  // separately that the cluster was idle from the last entry until the requested time.
   if (point.timeMs <= last.timeMs || last.index >= lastKnownCommittedIndex(all)) return true;
   return all.objects.some(
     (next) => next.kind === "log" && next.firstIndex === last.index + 1 && next.firstTimeMs > point.timeMs,

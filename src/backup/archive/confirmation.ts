@@ -58,8 +58,8 @@ export async function verifyLegacyLog(context: HashCheckContext, replay: Archive
     damagedObjects,
   );
   if (ahead === null) return;
-  // The second replay reads past the restore point. Give it a copy of `damagedObjects`, so that damage that it finds there
-  // does not affect this restore.
+  // `ahead` replays past the restore point to reach a hash. Damage beyond the restore point must not affect this
+  // restore, so `ahead` gets its own copy of `damagedObjects`.
   await checkReplayAgainstFirstIntactHash(
     { ...context, damagedObjects: new Map(damagedObjects) },
     ahead,
@@ -100,8 +100,8 @@ function usableHashObjects({ history, span, damagedObjects }: HashCheckContext):
 }
 
 /**
- * Finds the first of `hashes` that is intact, replays the log up to its index, and compares it with the hash of the
- * replayed state. Nothing is compared if the log does not reach that index.
+ * Takes the first intact hash in `hashes`, and replays the log up to that hash's index. The replayed state must have
+ * the same hash. Nothing is checked if the log does not reach that index.
  */
 async function checkReplayAgainstFirstIntactHash(
   { readContext: { store }, span, damagedObjects }: HashCheckContext,

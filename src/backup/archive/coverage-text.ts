@@ -13,7 +13,7 @@ export function archivePositionText({ index, revision, timeMs, mayBeLater }: Arc
   return timeMs === 0 ? place : `${isoTimeText(timeMs)} (${place})`;
 }
 
-/** Returns the argument of --at that restores the state. */
+/** Returns the value to pass to --at in order to restore the given position. */
 export function restorePointArgument({ revision, timeMs, mayBeLater }: ArchivePosition): string {
   return mayBeLater === true && timeMs > 0 ? isoTimeText(timeMs) : `${revision}`;
 }
@@ -22,7 +22,7 @@ export function restorableSpanText({ first, last }: RestorableSpan): string {
   return `${archivePositionText(first)} to ${archivePositionText(last)}`;
 }
 
-/** Returns the value for --from-cluster: "CLUSTER" for the first branch, and "CLUSTER.BRANCH" for later ones. */
+/** Returns the value for --from-cluster: "CLUSTER" for a cluster's first history, "CLUSTER.2" for its second, and so on. */
 export function historyId({ clusterId, branch = 1 }: HistoryName): string {
   return branch === 1 ? clusterId : `${clusterId}.${branch}`;
 }

@@ -4,9 +4,9 @@ import { findOriginMarker } from "./choice.ts";
 import { lastKeyCount } from "./coverage-text.ts";
 
 /**
- * Checks whether the cluster archived in `own` started empty and replaced a cluster that had keys. If so, returns the
- * history of the replaced cluster, or the latest one if there are several. Returns null otherwise, and also if `own`
- * has no base snapshot yet.
+ * If the cluster archived in `own` started empty and replaced a cluster that had keys, returns the replaced cluster's
+ * history. If several histories qualify, returns the latest. Returns null if none does, or if `own` has no base
+ * snapshot yet.
  */
 export function findHistoryReplacedByEmptyCluster(
   all: readonly ArchivedHistory[],

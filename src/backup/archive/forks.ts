@@ -13,10 +13,11 @@ export function mixedHistoriesText(one: ListedObject, other: ListedObject): stri
 
 /**
  * Looks for a fork: an index at which the objects of one folder disagree about the log. All objects from the fork on
- * are marked as damaged, because it is unknown which side the user wants. Resolves to true if there is certainly no
- * fork.
+ * are marked as damaged, because it is unknown which side the user wants. Resolves to true if the folder certainly has
+ * no fork, and to false if it has one or an object could not be read.
  *
- * A log object is downloaded only if it overlaps an object that has a different lineage sample.
+ * Most objects need no download, because each name includes a lineage sample. A log object is downloaded only if
+ * another object ends within its index range, and the samples in their names differ.
  */
 export async function markDamagedFromLogDivergence(
   store: ReadableObjectStore,

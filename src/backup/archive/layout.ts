@@ -8,8 +8,8 @@
  *   <history>/quiet/<index>-<time>.v2                                         empty: see ParsedIdleMarkerName
  *
  * <history> is the id of the cluster, with ".2" for its second history. <trace> holds the fields of LineageAndKeyCount.
- * A cluster without a lineage omits it, and writes all objects in format 1, so that it can return to release 0.3. That release ignores
- * origin and quiet markers, but refuses an archive with any ".v2".
+ * If the cluster has no lineage, the names have no <trace> and all end in ".v1", so that the cluster can return to
+ * release 0.3. That release ignores markers that end in ".v1", but refuses an archive in which any name ends in ".v2".
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
  * milliseconds since 1970. 0 means unknown. <first time> is 1 if the clocks were set back within the object.
  * The number after "v" is the format. Every object is in an envelope (../objects/).
@@ -30,15 +30,15 @@ export interface HistoryName {
 
 /** The lineage (kv/state/lineage.ts) after the last entry of an object. */
 export interface LineageAndKeyCount {
-  /** The number of keys. Valid only if the object's revision is known. */
+  /** The number of keys after the object's last entry. Meaningless if the revision in the object's name is 0 (unknown). */
   readonly keys: number;
   /** The running checksum of the log after the object's last entry. */
   readonly checksum: number;
-  /** The checksum of the latest lineage sample at or before the object's last entry. */
+  /** The latest lineage sample up to the object's last entry: the value that the running checksum had at the sampled index. */
   readonly waypoint: number;
 }
 
-/** Returns the lineage fields of an object name, as `trace`. Returns no field if the cluster records no lineage yet. */
+/** Returns `{ trace }`, to be spread into a parsed object name. Returns `{}` if the cluster records no lineage yet. */
 export function lineageFieldForObjectName(
   keys: number,
   checksum: number,
@@ -47,7 +47,7 @@ export function lineageFieldForObjectName(
   return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
 }
 
-/** The state of a cluster after an entry. `revision` and `timeMs` are 0 if they are unknown. */
+/** A log index, with the cluster's revision and time after that entry. `revision` and `timeMs` are 0 if they are unknown. */
 export interface ArchivePosition {
   readonly index: LogIndex;
   readonly revision: Revision;
@@ -97,7 +97,8 @@ export function formatVersionFieldForMarker(hasLineage: boolean): MarkerFormat {
  * Normally it records a branch point: both logs share the entries up to `index`, and the parent's log ended at
  * `parentIndex` when the branch began.
  *
- * If `parentIndex` is 0, it records that this folder's cluster was still running after the one in `parent` had started.
+ * A marker with `parentIndex` 0 is no branch point. It records that the cluster in `parent` has not replaced this
+ * folder's cluster: both were running at the same time, as in a restore drill.
  */
 export interface ParsedOriginMarkerName extends HistoryName, MarkerFormat {
   readonly kind: "origin";

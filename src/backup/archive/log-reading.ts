@@ -13,8 +13,10 @@ const MAX_PREFETCH_ENTRIES = 16_384;
 const MAX_PREFETCH_BYTES = 8 * 1024 * 1024;
 
 /**
- * Yields the entries after `index`, one archive object at a time. Stops at the first entry that no intact object has. `logs` are sorted by their
- * first entry. A damaged object is added to `damaged`, and an overlapping object is used instead. Other store errors propagate.
+ * Yields the entries after `index`, one archive object at a time. `logs` must be sorted by their first entry.
+ *
+ * A damaged object is added to `damaged`, and an overlapping object is used instead. The generator ends when the next
+ * entry is missing or exists only in damaged objects. Store errors other than damage propagate.
  */
 export async function* archivedEntriesAfter(
   store: ReadableObjectStore,
@@ -57,7 +59,10 @@ export async function* archivedEntriesAfter(
   }
 }
 
-/** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. A `checksum` of 0 means unknown. */
+/**
+ * Returns whether `log` continues a log whose running checksum at `index` is `checksum`. Also returns true if that
+ * cannot be checked, because `checksum` is 0 (unknown) or `log` has no checksum.
+ */
 export function isLogObjectConsistentWithLineage(
   log: LogObject,
   entries: readonly Entry[],

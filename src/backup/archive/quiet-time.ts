@@ -1,4 +1,7 @@
-/** Computes how far an archive covers the idle time after its last write, from the agents' idle markers (rule K3). */
+/**
+ * An idle cluster adds no log entries to its archive, so agents upload idle markers. This module computes from the
+ * markers until what time the archive is known to be complete (rule K3).
+ */
 import { listArchivedHistories, type ReadableObjectStore } from "./archive-objects.ts";
 import type { ArchivedHistory } from "./catalogue.ts";
 import { lastKnownCommittedIndex } from "./choice.ts";
@@ -32,14 +35,18 @@ export interface WaitForArchiveOptions {
   readonly onWaitStarted: (maxMs: number) => Promise<void>;
 }
 
-/** Waits for a running agent to archive up to a recent `timeMs`. The wait can time out, so the caller must check the coverage. */
+/**
+ * If `timeMs` was only moments ago, a running agent may not have archived everything up to that time yet. This waits
+ * for the agent. It also resolves after a timeout, so the caller must still check that the archive reaches `timeMs`.
+ */
 export async function waitUntilArchiveCoversTime(
   store: ReadableObjectStore,
   timeMs: number,
   { wallMs, pause, onWaitStarted }: WaitForArchiveOptions,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + MARKER_UPLOAD_GRACE_MS;
-  // Wait two listing intervals, because an agent skips its idle marker if a write arrives during a listing.
+  // An agent uploads an idle marker each time it has listed the archive, but skips the marker if a write arrived during
+  // the listing. So allow time for two listings.
   const maxWaitMs = 2 * silenceMs;
   const isAwaited = (history: ArchivedHistory): boolean => {
     const nowMs = wallMs();

@@ -40,15 +40,15 @@ export interface ArchiveReadContext {
 }
 
 /**
- * A state restored from an archive. A replayed compaction advances the compacted revision, because later entries depend
- * on that, but the old revisions are kept.
+ * A state restored from an archive. Replaying a compaction frees no data, so old revisions can still be read. It does
+ * advance the store's compacted revision, because that number can affect the results of later entries.
  */
 export class ArchiveReplay implements AsyncDisposable {
   readonly machine = new KvStateMachine();
   readonly base: BaseSnapshotObject;
   /** The compacted revision of the base snapshot. This replay can read every revision from here on. */
   readonly baseCompactedRevision: Revision;
-  /** The last log index at which the replayed state matched a state hash from the cluster; 0 if there is none. */
+  /** The last log index at which the replayed state matched a hash that the cluster had computed; 0 before the first match. */
   lastIndexVerifiedByHash = 0;
   readonly #readContext: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
@@ -138,8 +138,8 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Applies log entries up to the restore point. Resolves to whether the point was certainly reached before the
-   * undamaged log ended.
+   * Applies log entries up to the restore point, and resolves to true when it gets there. Resolves to false if the
+   * intact entries run out first. For a point in time, false can also mean that the cluster simply had no later write.
    */
   async replayUpTo(
     logs: readonly LogObject[],
@@ -162,8 +162,10 @@ export class ArchiveReplay implements AsyncDisposable {
         const mayCut = point.kind === "revision" && point.cutsEntry === true;
         const cut = mayCut ? truncateCommandAfterRevision(point.revision, command, machine.store) : null;
         this.#apply(entry, cut ?? command);
-        // If only part of the entry was applied, the restored state differs from the archived cluster's, and the
-        // lineage must show that. So record a no-op in place of the entry, which also adds a lineage sample.
+        // A standby's entry can hold many revisions, and `cut` omits those after the restore point. The restored state
+        // then differs from the archived cluster's at this index, so its lineage must differ too. Add a no-op to the
+        // lineage in place of the entry. That changes the checksum, and the checksum after a no-op is always saved as a
+        // sample.
         machine.addToLineage(
           cut !== null && this.#hasReachedRestorePoint(point)
             ? { ...entry, payload: { kind: "noop" } }
@@ -198,8 +200,10 @@ export class ArchiveReplay implements AsyncDisposable {
   }
 
   /**
-   * Returns the store with the replayed compactions undone, so that older revisions can be read. This modifies the
-   * replayed state: until the next `replayUpTo` restores the compactions, use it only to read keys and their history.
+   * Returns the store with the replayed compactions undone, so that older revisions can be read. Those compactions
+   * freed no data, so it is enough to set the compacted revision back, which `compact` does here.
+   *
+   * Until the next `replayUpTo` restores the compactions, use the replayed state only to read keys and their history.
    */
   undoCompactionsAndGetStore(): StoreReader {
     this.machine.store.compact(this.baseCompactedRevision);

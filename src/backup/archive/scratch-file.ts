@@ -85,7 +85,7 @@ export class ScratchFile implements ReadableFile {
     };
   }
 
-  /** Moves the full chunks of the segments out of memory. */
+  /** Segments buffer their new data in chunks of memory. This moves every chunk that is full to the scratch file. */
   spillFullChunks(segments: SegmentSet): void {
     for (const spool of segments
       .claimSegmentsToFlush()

@@ -25,8 +25,8 @@ export function truncateCommandAfterRevision(
     )
   )
     return null;
-  // Do not truncate a command that the archived cluster refused. The truncated command might be valid, and the replay
-  // would then apply changes that the cluster never applied.
+  // If the archived cluster refused the command, leave the command whole. Without its later revisions it might become
+  // valid, and the replay would apply changes that the cluster never applied.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !runAllSteps(stepContinuesHistory(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) =>

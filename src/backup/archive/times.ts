@@ -3,8 +3,8 @@
  * object names. After a clock jump, the log entries themselves are searched, with the algorithm that members use for
  * revision times (rule H7).
  *
- * Release 0.3 could give a revision a timestamp in the future. That does not affect this search, because a log entry
- * always carries the leader's real time.
+ * In release 0.3, a revision's timestamp could be ahead of the leader's clock. This search is not affected, because it
+ * uses the timestamps of log entries, which always show what the leader's clock read.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { commandTimestampMs } from "../../engine/kv/commands/command-codec.ts";
@@ -24,7 +24,7 @@ import {
 } from "./catalogue.ts";
 import { archivedEntriesAfter, type DamageByObjectName } from "./log-reading.ts";
 
-/** A sentinel for `firstTimeMs` in a log object's name: the clocks were set back within the object. */
+/** A log object's name has this value as `firstTimeMs` if the timestamps of the object's entries jump backwards. */
 const FIRST_TIME_IF_CLOCK_SET_BACK = 1;
 
 /**
@@ -97,8 +97,9 @@ export function mayHaveBeenRunningAt({ objects }: ArchivedHistory, timeMs: numbe
 }
 
 /**
- * Searches the log entries for the range of indexes that may correspond to `timeMs`. Resolves to null if no clock has
- * jumped, because the caller can then rely on the timestamps in the object names. Errors of the object store propagate.
+ * Searches the log entries for the range of indexes that may correspond to `timeMs`. The search is needed only if the
+ * archived timestamps show that the cluster's clock has jumped. If they do not, resolves to null, and the caller can
+ * rely on the timestamps in the object names. Errors of the object store propagate.
  *
  * In the result, `first` is 0 if `timeMs` precedes the archive, and `endMs` is the time of the last entry read.
  */

@@ -16,7 +16,7 @@ import { markDamagedFromLogDivergence } from "./forks.ts";
 export interface ArchiveVerificationResult {
   /** The archived history without its damaged objects, which is the part that can still be restored. */
   readonly undamagedHistory: ArchivedHistory;
-  /** One line for each object that is damaged, and for each state that differs from the cluster's. */
+  /** One line for each damaged object, and for each restored state that does not match what the cluster had at that index. */
   readonly problems: readonly string[];
   /** The number of restored states whose hash matched the hash that the cluster had computed. */
   readonly hashVerifiedStateCount: number;
@@ -154,7 +154,7 @@ class Verifier {
     );
   }
 
-  /** Checks the objects that the replay did not read, because they are redundant or lie in a gap. */
+  /** Checks the objects that the replay did not read, because they are redundant or cannot be reached from a base snapshot. */
   async #verifyUnreadObjects(): Promise<void> {
     const { store, onProgress } = this.#readContext;
     for (const object of this.#history.objects) {

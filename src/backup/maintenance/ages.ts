@@ -9,8 +9,9 @@ import { CLOCK_SKEW_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts"
 import type { ArchiveObject, ArchivedHistory } from "../archive/catalogue.ts";
 
 /**
- * An interval between two consecutive objects that exceeds the retention period is suspected to be a clock jump. With
- * this many such intervals, the cluster is assumed to write rarely instead.
+ * If two consecutive objects are a retention period or more apart, the clock may have jumped, so that interval does not
+ * count towards an object's age. But if this many long intervals follow an object, they are taken to be real: the
+ * cluster simply writes rarely.
  */
 const MIN_TIME_JUMPS_TO_ASSUME_IDLE = 4;
 
@@ -32,13 +33,13 @@ export class ObjectAges {
   readonly #clocks: AgentClocks;
   readonly #retentionMs: number;
   /**
-   * Maps each fact that the last maintenance run observed, such as an object's existence, to the monotonic time when it
-   * was first seen.
+   * Measures how long something has been true. Each key is an observation of the last maintenance round, such as "this
+   * cluster's log ends at index 100". Its value is the monotonic time when the agent first made that observation.
    */
   #firstObservedAtMsByFact = new Map<string, number>();
   /**
    * Added to the monotonic clock to get the wall-clock time by which ages are judged. If the wall clock jumps ahead,
-   * this offset follows only after the jump has lasted for a whole retention period.
+   * the offset keeps its old value. It is updated only when the clock has stayed ahead for a whole retention period.
    */
   #monotonicToWallOffsetMs = Infinity;
 
@@ -47,7 +48,7 @@ export class ObjectAges {
     this.#retentionMs = keepMs;
   }
 
-  /** Returns the age predicates for one maintenance round. */
+  /** Returns the functions that tell whether an object is old enough to delete. They are valid for one maintenance round. */
   beginMaintenanceRound(
     own: ArchivedHistory,
     clusters: readonly ArchivedHistory[],
@@ -72,13 +73,14 @@ export class ObjectAges {
       this.#monotonicToWallOffsetMs = offsetMs;
     const wallMs = steadyMs + this.#monotonicToWallOffsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
-    // If the disk is full, the agent may not have stored any object in its own folder yet. Then take the latest
-    // timestamp from the other folders.
+    // `byClock` estimates the current time from the timestamps of these objects. The agent's own folder can still be
+    // empty if the archive's disk is full. In that case, use the objects of the other folders.
     const witnesses = own.objects.length > 0 ? own.objects : all;
 
     /**
-     * Returns a test of an object's age by the storage's or the cluster's clock. That clock's current time is estimated
-     * as its latest timestamp in the archive, plus the time since the agent first saw that timestamp.
+     * Returns a function that tells whether an object has reached a given age. `timeOf` selects the clock: the
+     * storage's or the cluster's. That clock's current time is estimated as its latest timestamp in the archive, plus
+     * the time since the agent first saw that timestamp.
      */
     const byClock = (name: string, timeOf: TimestampGetter): IsObjectAgeAtLeast => {
       // For an object with a timestamp in the future, count the age from when this process first saw it.
@@ -111,11 +113,12 @@ export class ObjectAges {
 }
 
 /**
- * Returns the objects that are at least `keepMs` old. An object's age is `quietMs` plus the intervals between
- * consecutive objects, from that object to the newest one.
+ * Returns the objects that are at least `keepMs` old. `quietMs` is how long the agent has seen no newer entry in its
+ * folder. An object's age is `quietMs` plus the intervals between consecutive objects, from that object to the newest.
  *
- * A long interval could be a clock jump. So intervals of `keepMs` or more are not added, and neither is the longest
- * remaining interval. MIN_TIME_JUMPS_TO_ASSUME_IDLE makes an exception for clusters that write rarely.
+ * A long interval could be a clock jump. So all intervals of `keepMs` or more are left out, and so is the longest of
+ * the others. For example, if `keepMs` is 7 days, intervals of 1, 2, 3 and 30 days count as 1 + 2 days.
+ * MIN_TIME_JUMPS_TO_ASSUME_IDLE makes an exception for clusters that write rarely.
  */
 function objectsPastRetention(
   objects: readonly ArchiveObject[],

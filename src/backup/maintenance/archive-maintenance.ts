@@ -23,21 +23,22 @@ import { markDamagedFromLogDivergence } from "../archive/forks.ts";
 /** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
 const KEEP_ORIGINALS_AFTER_MERGE_MS = 10 * 60_000;
 const MAX_CONCURRENT_DELETES = 8;
-/** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
+/** A bucket may refuse every delete, as under S3 Object Lock. `runRound` stops deleting after this many failures in a row. */
 const MAX_CONSECUTIVE_DELETE_FAILURES = 64;
 
 export interface ArchiveMaintenanceOptions {
-  /** The archive's store. It must add the envelope (../objects/envelope.ts) to the objects that it writes. */
+  /** The archive's store. It must compress and checksum the objects that it writes (../objects/envelope.ts). */
   readonly store: ObjectStore;
-  /** The period that stays restorable. */
+  /** How far into the past the archive must be able to restore. */
   readonly retentionMs: number;
   readonly log: Logger;
   /**
    * Returns whether an object in the agent's folder may come from a log that has diverged from the cluster's.
-   * Maintenance never treats such an object as a replacement for other objects.
+   * Maintenance ignores a foreign object, so it never deletes another object because the foreign one covers the same
+   * indexes.
    */
   readonly isForeign?: (object: ArchiveObject) => boolean;
-  /** The default is the clocks of this machine. */
+  /** If this is omitted, maintenance uses the clocks of this machine. */
   readonly clock?: AgentClocks;
 }
 
@@ -91,9 +92,9 @@ export class ArchiveMaintenance {
     const { integrityChecker } = this.#contextForMergingLogs;
     [integrityChecker.firstObjectStoreError, this.#consecutiveDeleteFailures] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isPastRetention));
-    // Delete nothing from a folder that mixes two diverged logs. The base snapshot that would remain holds the data of
-    // only one log, so the other log's data would be lost. Also skip folders whose log has a gap, because a gap can
-    // hide a divergence.
+    // Expiry keeps a base snapshot and deletes the objects before it. If a folder mixes two diverged logs, that
+    // snapshot has the data of only one log, and the other log's data would be lost. So skip these folders. Also skip
+    // folders whose log has a gap, because a gap can hide a divergence.
     const unforked: ArchivedHistory[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markDamagedFromLogDivergence(store, each, new Map())))
@@ -125,8 +126,8 @@ export class ArchiveMaintenance {
     // delete the snapshots and logs.
     const areHashesGone = await this.#delete(hash);
     this.#consecutiveDeleteFailures = 0;
-    // Delete base snapshots before log objects. Otherwise a crash could leave a base without the log after it, which
-    // would look like the last state of an earlier cluster.
+    // Delete base snapshots before log objects. In the opposite order, a crash could leave an old base whose following
+    // log is gone. The log would seem to have ended at that base, as it does when a cluster is replaced.
     return (await this.#delete(base)) && (await this.#delete(log)) && areHashesGone;
   }
 

@@ -18,8 +18,8 @@ import type { ObjectIntegrityChecker } from "./object-checks.ts";
 type IsPastRetention = (object: ArchiveObject) => boolean;
 
 /**
- * Resolves to the expired objects in `own` and `others`. The last state of each cluster never expires, because a
- * cluster without recent writes may merely be idle.
+ * Resolves to the expired objects in the agent's folder (`own`) and in the other given folders. The objects needed to
+ * restore a cluster's latest state never expire, because a cluster without recent writes may merely be idle.
  */
 export async function expiredObjects(
   own: ArchivedHistory,
@@ -34,7 +34,10 @@ export async function expiredObjects(
   return expired.flat();
 }
 
-/** Returns the idle markers that a later marker supersedes. The newest marker that is not dated in the future is always kept. */
+/**
+ * Returns the idle markers that can be deleted, normally all but the newest. If a wrong clock has dated the newest
+ * marker after `nowMs`, the newest marker dated up to `nowMs` is kept too.
+ */
 export function supersededIdleMarkers({ notes }: ArchivedHistory, nowMs: number): readonly ListedObject[] {
   const quiet = notes
     .filter(({ kind }) => kind === "quiet")

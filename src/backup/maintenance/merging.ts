@@ -67,8 +67,8 @@ class MergedLog {
   }
 
   /**
-   * Returns whether `log` may be appended to this merged object. Its running checksum must continue that of the
-   * previous object. Objects with and without running checksums are never merged together.
+   * Returns whether `log` may be appended to this merged object. The running checksum of `log` must continue from the
+   * log object that was appended last. Objects with and without running checksums are never merged together.
    */
   isContinuedBy(log: LogObject, entries: readonly Entry[]): boolean {
     const last = this.#inputLogObjects.at(-1);
@@ -107,8 +107,8 @@ class MergedLog {
 }
 
 /**
- * Groups the small log objects into sequences whose entries have no gap. A sequence ends at a base snapshot, so that
- * the log before that snapshot can expire separately from the log after it.
+ * Groups the small log objects into sequences whose entries have no gap. A sequence ends at a base snapshot, because
+ * expiry deletes the log up to a base snapshot, and can only delete whole objects.
  */
 function groupAdjacentSmallLogObjects(
   { integrityChecker, namesOfLogsAtSizeLimit }: LogMergeContext,
@@ -144,7 +144,7 @@ function dropLargeLeadingObjects(run: readonly LogObject[]): readonly LogObject[
 
 /**
  * Yields groups of log objects that can be deleted, because other objects hold all their entries. Those other objects
- * must be intact, and must satisfy `isSettled`.
+ * must be intact, and must have been stored for long enough, which `isSettled` decides.
  */
 export async function* redundantLogObjects(
   checks: ObjectIntegrityChecker,
@@ -169,7 +169,10 @@ export async function* redundantLogObjects(
 
 /**
  * Returns the `logs` whose running checksums agree with `cover`, the object that replaces them. `entries` is the
- * content of `cover`. The logs are checked from newest to oldest, so that each entry is checksummed only about once.
+ * content of `cover`.
+ *
+ * The logs are checked from newest to oldest. Each log's checksum is extended only to the end of the last log that
+ * matched, instead of to the end of `cover`. So each entry is checksummed only about once.
  */
 function logsWithMatchingLineage(
   logs: readonly LogObject[],

@@ -36,7 +36,10 @@ const READ_CHUNK_BYTES = 1024 * 1024;
 const TEMP_FILE_ABANDONED_AFTER_MS = 3_600_000;
 const TEMP_FILE_CLEANUP_INTERVAL_MS = 600_000;
 
-/** Matches a cluster's folder in the archive, and the paths inside it, if the cluster has a generated id. */
+/**
+ * Matches a cluster's folder in the archive, and the paths inside it. Recognises only generated cluster ids, which look
+ * like UUIDs.
+ */
 const HISTORY_PATH_PATTERN = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
 
 const ERROR_CODE_BY_ERRNO: Readonly<Record<string, ErrorCode>> = {
@@ -47,8 +50,8 @@ const ERROR_CODE_BY_ERRNO: Readonly<Record<string, ErrorCode>> = {
 };
 
 /**
- * The temporary upload files that this process is writing. The pid in a file's name does not prove that this process
- * wrote it, because the process gets the same pid again when its container restarts.
+ * The temporary upload files that this process is writing, which cleanup must not delete. Cleanup cannot recognise them
+ * by the pid in their names: after a container restart, abandoned files can have this process's pid too.
  */
 const tempFilesBeingWritten = new Set<string>();
 
@@ -154,7 +157,7 @@ export class DirectoryStore implements ObjectStore {
   async #walk(folder: string, prefix: string): Promise<readonly ObjectInfo[]> {
     const names = ((await readdir(join(this.#root, folder)).catch(nullIfAbsent)) ?? [])
       .map((entry) => folder + entry)
-      // Only root may read the lost+found of a volume.
+      // Skip a volume's lost+found. Only root may read it, so listing it would fail.
       .filter((name) => isObjectName(name) && name !== "lost+found")
       .filter((name) => name.startsWith(prefix) || prefix.startsWith(`${name}/`));
     const found = names.map(async (name) => {
@@ -234,7 +237,10 @@ export class DirectoryStore implements ObjectStore {
   }
 }
 
-/** Returns whether a temporary upload file was written by a process of this machine that has exited. */
+/**
+ * Returns whether the writer of a temporary upload file ran on this machine and has exited. The caller skips the files
+ * that this process is writing, so a file with this process's pid counts as left by an earlier process.
+ */
 function hasDeadWriter(draftName: string): boolean {
   const [, host, pid] = /^(.*)-(\d+)-\w+$/.exec(draftName) ?? [];
   if (host !== hostname()) return false;

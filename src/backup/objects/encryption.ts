@@ -166,8 +166,8 @@ export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
 }
 
 /**
- * Resolves to whether the object's encryption differs from `key`. Rejects with MissingArchiveKeyError if it is encrypted and `key`
- * is null.
+ * Resolves to true if the object is encrypted with another key than `key`, or is unencrypted although `key` is given.
+ * Rejects with MissingArchiveKeyError if the object is encrypted and `key` is null.
  */
 export async function objectEncryptionDiffersFrom(
   key: ArchiveEncryptionKey | null,

@@ -65,7 +65,8 @@ function serveAuthChange<Request extends UserOrRoleRequest>(
     rememberAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
     // Wait until the users file is saved. While no server runs, the frontend reads that file to authorize StartRaft
-    // calls. If a power failure left the file outdated, the frontend could accept such calls without a login.
+    // calls. After a power failure, an outdated file could still say that authentication is disabled, and the frontend
+    // would accept StartRaft without a login.
     await access.awaitDiskWriteWithTimeout(context.waitUntilUsersSavedToDisk());
     return response;
   });

@@ -1,9 +1,11 @@
 /**
  * Keeps the HashKV results of compacted revisions. As in etcd, the hashes of the last ten compactions stay in memory.
- * Two hashes can be compared only if they were computed with the same compacted revision, so each hash records it.
+ * Each hash is stored with the compacted revision that the store had when the hash was computed. Two hashes can be
+ * compared only if these revisions are equal.
  *
  * etcd hashes all values at every compaction. In a large store that would take seconds, and delay the freeing of space.
- * So for large stores and for automatic compactions, a hash is kept only if a client has already requested it.
+ * So RaftKV computes no hash if the store is large or the compaction is automatic. It only keeps the result of an
+ * earlier HashKV call for that revision, if there was one.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../../../engine/kv/cluster-version.ts";
@@ -56,12 +58,15 @@ export class CompactedRevisionHashes {
     this.#hashesOf(store).cachedHashKvResults.set(revision, answer);
   }
 
-  /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
+  /**
+   * Saves the hash of a revision that is about to be compacted. Uses a cached HashKV result if there is one. A missing
+   * hash is computed only if `mayCompute` is true and the store is small.
+   */
   saveHashBeforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
-    // Save no hashes if the cluster version is too old for lineage checksums. In such a cluster, `raftkv check` may
-    // compare HashKV results, which requires all members to report the same compacted revision. A saved hash would
-    // report an earlier one.
+    // In a cluster that is too old for lineage checksums, `raftkv check` may compare the members by their HashKV
+    // results. That works only if all results have the same compacted revision. A saved hash has the compacted revision
+    // from before this compaction, so save nothing.
     if (clusterInfo.version < MIN_VERSION_FOR_LINEAGE) return;
     const { cachedHashKvResults, compactionHashes } = this.#hashesOf(store);
     const answer = cachedHashKvResults.get(revision);

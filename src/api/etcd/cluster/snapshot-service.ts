@@ -100,7 +100,7 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
 
 /**
  * Yields the snapshot file's chunks. If a value is damaged, yields the error so that the caller can wait for the
- * repair. It then generates the file again, and skips the bytes that were already sent.
+ * repair. When the caller resumes this generator, the generator starts the file again and skips the bytes already sent.
  */
 function* chunksResumingAfterRepair(
   begin: () => Iterable<FileChunk | null>,

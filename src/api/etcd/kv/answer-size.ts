@@ -1,6 +1,6 @@
 /**
- * Estimates response sizes for calls that build their response before the client can receive it. Such responses wait in
- * memory, so the estimates are used to limit how many of these calls run at once.
+ * A response stays in the server's memory until the client has read it. This module estimates from a request whether
+ * its response may be large, so that the server can limit how many calls with large responses run at once.
  */
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { DELETE_RANGE_REQUEST_FIELDS, PUT_REQUEST_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
@@ -11,8 +11,8 @@ import type { MethodDeclaration } from "../../../net/declaration.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /**
- * How much of the server's memory budget a call reserves if its response may be large. This value allows 128 such calls
- * at once per connection, and 256 in total.
+ * How much of the server's memory budget a call reserves if its response may be large. This is not the size of the
+ * response. The value is chosen so that 128 of these calls can run at once per connection, and 256 in total.
  */
 const BYTES_RESERVED_PER_LARGE_RESPONSE = 28 * 1024;
 

@@ -234,8 +234,8 @@ async function authorizeTransaction(
   call: ServerCall,
   operation: TxnOperation,
 ): Promise<void> {
-  // Permissions come first because the error for an exceeded limit reveals how many keys a range has. An unauthorised
-  // caller could use such counts to guess key names.
+  // If the limits were checked before the permissions, an unauthorised caller could get the error for an exceeded
+  // limit. That error reveals how many keys a range has, which helps to guess key names.
   const needs = (): Iterable<RequiredPermission> =>
     permissionsNeededForOperation(operation, context.machine.store);
   try {
@@ -287,16 +287,19 @@ function executeTransaction(
     },
     (error: unknown) => {
       if (reader !== call || effectiveCallerOfReadOnlyTxn(context, call, operation) === call) throw error;
-      // This member learned during the wait that authentication is enabled, but the transaction needs no login.
+      // While preparing the read, this member learned that authentication is enabled, so it refuses the anonymous
+      // client. But a transaction without keys needs no login. Start again: the transaction now runs as an internal
+      // call.
       return executeTransaction(context, call, request, operation);
     },
   );
 }
 
 /**
- * Returns the caller whose permissions are checked for a read-only transaction. As in etcd, a transaction without keys
- * needs no login, so for an anonymous client it runs as an internal call of the server. If the client sends a token,
- * the token must still be valid.
+ * Returns the caller whose permissions are checked for a read-only transaction. This is normally `call`.
+ *
+ * As in etcd, a transaction without keys needs no login. But the permission check refuses anonymous clients, so for
+ * them this returns an internal caller, which passes the check. A client that sends a token is checked as usual.
  */
 function effectiveCallerOfReadOnlyTxn(
   { authorizer, machine }: EtcdContext,

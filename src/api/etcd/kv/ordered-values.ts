@@ -1,7 +1,7 @@
 /**
- * Before an operation is proposed, checks that the stored values it needs can be read. An operation
- * needs the values that it sorts by, or compares with "greater" or "less". If one of them were lost, the log entry
- * could not be applied and would block all later entries.
+ * Some operations need stored values, because they sort by value, or compare a value with "greater" or "less". If one
+ * of those values were lost, the log entry could not be applied and would block all later entries. This module
+ * therefore checks that the values can be read before the operation is proposed.
  *
  * A put with `ignore_value` is checked too, because it reuses the key's old value, whose file may be unreadable.
  */
@@ -40,8 +40,9 @@ export function wouldKeepDamagedValue(machine: StateReader, operation: KvOperati
 }
 
 /**
- * Reads the stored values that the operation needs for sorting, for a "greater" or "less" comparison, or for
- * `ignore_value`. Throws DamagedValueError if a value is lost, unless only `ignore_value` needs it.
+ * Reads the stored values that the operation needs. Throws DamagedValueError if a value is lost that is needed for
+ * sorting, or for a "greater" or "less" comparison. The old value of a put with `ignore_value` is read too, but its
+ * loss is not an error.
  */
 export function* prefetchRequiredValues(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")

@@ -140,8 +140,8 @@ async function sendRangeSortedByNonKeyField(
   for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
     await queue.run(() => {}, stream.call.connection);
     const isLast = await runStepsOnQueue(queue, stream.call, sendChunk(maxKeys), pin);
-    // Wait after the last chunk too. Values are read from the store during sending, and the caller releases the pin
-    // when this function returns.
+    // A chunk's values are read from the store while the chunk is sent, so they need the pin. The caller releases the
+    // pin when this function returns. So even the last chunk must be sent completely before the return.
     await stream.waitUntilDrained();
     if (isLast) return;
   }

@@ -1,4 +1,8 @@
-/** Rewrites a read to a fixed revision, so that a frontend can resume a partly forwarded response from another member. */
+/**
+ * A member can fail while a frontend is relaying its response to a read. The frontend repeats the read at another
+ * member, and relays the rest. Both responses must have the same data, so this module sets the repeated read's
+ * revision.
+ */
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -6,7 +10,7 @@ import { RANGE_REQUEST_FIELDS } from "../../../engine/kv/txn/etcd-fields.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
-/** Returns the request rewritten to read at `revision`, which comes from the header of the first response. */
+/** Returns the request rewritten to read at `revision`, the revision in the header of the interrupted response. */
 export type ReadRevisionRewriter = (request: Buffer, revision: Revision) => Buffer;
 
 /** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */

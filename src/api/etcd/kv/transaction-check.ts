@@ -12,13 +12,17 @@ import {
 
 /**
  * Returns how many of a transaction's range scans may cover the same key. Scans are limited because they block later
- * writes, and are repeated when the log is replayed. Only nested transactions can exceed the limit.
+ * writes, and are repeated when the log is replayed. A transaction without nesting cannot exceed the limit, because
+ * each of its three lists (compare, success and failure) has at most `maxOperations` items.
  */
 export function maxOverlappingScans({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
 }
 
-/** Throws GrpcError if a transaction has too many operations or may modify a key twice. Deleting a key twice is allowed. */
+/**
+ * Throws GrpcError if a transaction has too many operations, could put a key twice, or could both put and delete a key.
+ * Deleting a key twice is allowed.
+ */
 export function checkOpCountAndDuplicateKeys(
   { success, failure }: TxnOperation,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
@@ -190,7 +194,7 @@ function operationWriteSet(operation: KvOperation, rankOf: SortedKeyIndexLookup)
     case "range":
       return { indexesOfPutKeys: [], deletedKeyIndexRanges: [] };
     case "transaction": {
-      // Only one branch runs, so both branches may modify the same key.
+      // Check each branch separately. Only one of them runs, so a key that appears in both is no conflict.
       const [success, failure] = [
         writeSetOrThrowOnConflict(operation.success, rankOf),
         writeSetOrThrowOnConflict(operation.failure, rankOf),

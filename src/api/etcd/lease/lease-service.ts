@@ -38,9 +38,9 @@ const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
 /**
- * The leader sends this reply to have a renewal retried. If a lease's remaining TTL has been saved, a renewal must
- * commit an entry that clears the saved value. This reply means that the commit failed, usually because the leader has
- * stepped down.
+ * The leader sends this reply to have a renewal retried. A lease's remaining TTL may have been saved in the Raft log,
+ * like a lease checkpoint in etcd. Renewing that lease must commit an entry that clears the saved TTL. This reply means
+ * that the commit failed, usually because the leader has stepped down.
  */
 const REPLY_ASKING_TO_RETRY_RENEWAL = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;

@@ -14,7 +14,10 @@ import { pause, type Clock } from "../../../base/clock.ts";
 /** The minimum interval between two batches. */
 const BATCH_INTERVAL_MS = 25;
 
-/** If a renewal arrives this soon after the previous response, the client is probably waiting for it, so it is not batched. */
+/**
+ * A client that sends a renewal this soon after the previous response probably renews its leases one at a time.
+ * Batching would slow that client down, so the renewal is sent at once.
+ */
 const MAX_SEQUENTIAL_RENEWAL_GAP_MS = 100;
 
 export interface LeaseRenewer {

@@ -94,7 +94,8 @@ function createObserveMethod(context: EtcdContext): ServedMethod {
     const forget = authorizer.onPermissionsChanged(() => {
       const refusal = authorizer.permissionErrorFor(holder, needs);
       if (refusal === null) return;
-      // Close synchronously, or changes applied in the same turn would still reach the now unauthorised client.
+      // The client has lost its permission. Close the observer at once, so that the client does not receive the changes
+      // that are applied in this turn.
       observer.close();
       loss.reject(refusal);
     });
@@ -113,7 +114,7 @@ class ElectionObserver implements WatchReceiver {
   readonly #stream: ServerStream;
   readonly #range: KeyRange;
   #watch: RangeWatch | null = null;
-  /** The election leader last sent to the client. */
+  /** The most recent election leader that was sent to the client. */
   #leader: ElectionLeader | null = null;
   /** Resolves when all changes so far have been sent to the client. null if none is pending. */
   #pendingSend: Promise<void> | null = null;
@@ -164,7 +165,10 @@ class ElectionObserver implements WatchReceiver {
 
   onCaughtUp(): void {}
 
-  /** Restarts from the current leader, after compaction has removed changes that a slow client had not read yet. */
+  /**
+   * Called when a compaction has removed changes that a slow client had not read yet. Starts again from the current
+   * election leader.
+   */
   onCompacted(): void {
     this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
   }

@@ -184,8 +184,9 @@ function findPredecessor(
 
 /**
  * Finds the key in the range for which `rankOf` is lowest, passes it to `read`, and returns the result. Keys ranked
- * Infinity are skipped; returns null if no key remains. The first step pins `revision`, so the caller must run that
- * step before a compaction can occur.
+ * Infinity are skipped; returns null if no key remains.
+ *
+ * This is a generator, so it does not pin `revision` until the first `next()`. Call that before a compaction can occur.
  */
 export function* findBestKeyByCreateRevision<R>(
   store: StoreReader,

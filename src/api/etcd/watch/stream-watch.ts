@@ -47,7 +47,7 @@ export class WatchOnStream implements WatchReceiver {
   readonly #id: WatchId;
   readonly #creationRequest: CreateWatchRequest;
   readonly #watch: RangeWatch;
-  /** Whether events were sent since the last progress interval. */
+  /** Whether events were sent in the current interval between progress notifications. */
   #hasSentEventsThisInterval = false;
   #queuedChangeListCount = 0;
   /** The number of events queued in the outbox. Reset when the watch closes. */
@@ -142,7 +142,10 @@ export class WatchOnStream implements WatchReceiver {
     this.#parentStream.watchHub.metricCounts.pendingEvents += events;
   }
 
-  /** Sends or drops a queued change list. Returns false if it must be called again. */
+  /**
+   * Sends a queued change list, or drops it if its pin or that of an earlier list has expired. Returns false if
+   * filtering the list needs more steps, in which case the caller must call this method again.
+   */
   #sendQueuedChanges(
     selection: FilteredEvents,
     first: Revision,
@@ -164,8 +167,9 @@ export class WatchOnStream implements WatchReceiver {
   }
 
   /**
-   * Sends the filtered events, and releases the pin once they are encoded. `pin` may be null only if the events are
-   * small enough to encode at once.
+   * Sends the filtered events. A large response is encoded over several turns, and `pin` protects its values from
+   * compaction meanwhile. The pin is released after the encoding. It may be null for a small response, which is encoded
+   * at once.
    */
   #sendEvents(
     selection: FilteredEvents,
