@@ -44,8 +44,8 @@ export interface SimulationSettings {
   /** The share of the writes that are batches of a few keys. */
   readonly batchShare: number;
   /**
-   * The probability that a write through etcd's API is a compare-and-swap. If it is not, `deleteShare` is the
-   * probability that it is a delete.
+   * The probability that a write through etcd's API is a compare-and-swap. Each of the remaining writes is a delete
+   * with the probability `deleteShare`.
    */
   readonly swapShare: number;
   readonly deleteShare: number;
@@ -106,8 +106,8 @@ export interface SimulationSettings {
   readonly rangeClients: number;
   readonly maxValueBytes: number;
   /**
-   * The factor by which the lease clock is sped up, to test TTL checkpoints. Only long leases are checkpointed, so at
-   * normal speed a run would end before the first checkpoint.
+   * The factor by which the lease clock is sped up. The leader periodically saves the remaining TTLs of long leases in
+   * the Raft log. At normal speed, a run would end before the first TTL is saved.
    */
   readonly leaseSpeed: number;
   /** The number of frontends. The clients share them. */
@@ -115,8 +115,8 @@ export interface SimulationSettings {
   /** The probability that a frontend is restarted before a call. */
   readonly frontendRestart: number;
   /**
-   * How many recent requests the servers remember in order to recognise retries. The limit applies to both clients'
-   * requests and frontends' calls.
+   * How many recent writes the servers remember in order to recognise retries. The limit applies both to writes with a
+   * client's own request id, and to writes with a frontend's retry ids.
    */
   readonly retryWindow: number;
   /**
@@ -133,7 +133,7 @@ export interface NetworkSettings {
   readonly loss: number;
   /** The probability that a message between servers arrives twice. */
   readonly duplication: number;
-  /** The probability that a message takes up to `delayMaxUs` longer, so that later messages overtake it. */
+  /** The probability that a message gets an extra delay of at most `delayMaxUs`, so that later messages overtake it. */
   readonly delay: number;
   readonly delayMaxUs: number;
   /** The fraction of the messages on a cut link that are delivered after it heals. The others are lost. */

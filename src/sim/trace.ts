@@ -11,7 +11,10 @@ export interface TraceEvent {
   readonly detail?: unknown;
   /** The message that arrived or was lost. */
   readonly message?: PeerRequest | PeerReply;
-  /** How long the message was in transit. 0 if it was dropped at once, or was delivered late after a partition. */
+  /**
+   * How long the message was in transit. It is 0 if no latency is recorded: for a message that was dropped at once, and
+   * for the delivery of a message that a partition had held back.
+   */
   readonly latencyUs?: number;
 }
 

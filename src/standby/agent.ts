@@ -145,8 +145,8 @@ export class StandbyAgent {
       } catch (error) {
         if (this.#stopCondition.isClosed()) return;
         const restMs = this.#failureLog.recordAndGetBackoffMs(error);
-        // End the backoff early if the source's fence is lifted. The source can then get new writes, and the agent must
-        // record this in the standby before a takeover completes without those writes.
+        // End the backoff early if the source's fence is lifted, because the source can accept writes again. The agent
+        // must quickly mark the standby's copy as incomplete, or a takeover could finish without those writes.
         await this.#stopCondition.until(() => this.#fencePoller.isFenceLifted, restMs);
         if (this.#fencePoller.isFenceLifted) await this.#stopCondition.pause(STATE_POLL_INTERVAL_MS);
       }
@@ -185,8 +185,8 @@ export class StandbyAgent {
         await this.#writer.saveNotes({}, { kind: "changed" });
         continue;
       }
-      // An agent's first write (sequence 1) leaves the notes unchanged. Until its second write,
-      // `hasReleasedWriteAccess` therefore describes the previous agent.
+      // `hasReleasedWriteAccess` comes from the stored notes, and a new agent's first write (sequence 1) does not
+      // update them. Ignore the flag until the second write, because it still describes the previous agent.
       const isReleased = hasReleasedWriteAccess && state.sequence > 1;
       if (state.isOpen || isReleased || state.agent === this.#writer?.agentId) return state;
 

@@ -1,7 +1,7 @@
 /**
  * Decides whether a snapshot of the source descends from the standby's data (rule Y4). The check is needed when the
- * source has compacted the standby's revision, so that their histories cannot be compared directly. Keys that the
- * snapshot last modified up to that revision must be the same in the standby.
+ * source has compacted the standby's revision, so that their histories cannot be compared directly. If a key's mod
+ * revision in the snapshot is at most the standby's revision, the standby must have the same version of that key.
  *
  * Example: the standby is at revision 100, and has version 3 of a key, written at revision 90. If the snapshot has
  * - version 4 from revision 120, it is consistent with the standby.
@@ -31,7 +31,7 @@ interface SampledKeyVersion extends Pick<
 
 interface SampleOfSnapshotKeys {
   readonly keyVersions: readonly SampledKeyVersion[];
-  /** The highest revision, up to the standby's, at which a key in the snapshot was created or modified. */
+  /** The highest create revision or mod revision of any key in the snapshot, ignoring those above the standby's revision. */
   readonly lastCommonRevision: number;
 }
 
@@ -43,7 +43,7 @@ interface SampleOfSnapshotKeys {
  */
 type SnapshotAncestry = "kin" | "unproven" | "other";
 
-/** Checks whether the snapshot descends from the standby's data. Rejects with RaftKvError. */
+/** Checks whether the snapshot shows a later state of the same history that the standby has copied. Rejects with RaftKvError. */
 export async function checkSnapshotDescendsFromStandby(
   snapshot: SourceSnapshot,
   writer: StandbyWriter,
@@ -102,7 +102,8 @@ async function samplesMatchStandby(
   if (samples.length > 0) return true;
   if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
   // The snapshot shares no key with the standby. It can plausibly descend from the standby's data only if all keys are
-  // short-lived. So check that none of the standby's keys was created in the first half of its revisions.
+  // short-lived. So check that the standby has no old key. For example, at revision 1000, a key counts as old if it was
+  // created before about revision 500.
   const old = {
     ...ALL_KEYS_REQUEST,
     max_create_revision: Math.ceil(state.revision / 2) + 1,
@@ -118,8 +119,11 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
 }
 
 /**
- * Samples keys of the snapshot that should also exist in the standby. It picks the keys whose mod revision is closest
- * to the standby's revision, and the keys that the standby changed most recently.
+ * Chooses the snapshot's keys to compare with the standby. Only keys that were created at or before the standby's
+ * revision qualify, because the standby cannot have newer ones. Among these, it picks:
+ * - the last keys that were modified at or before the standby's revision
+ * - the first keys that were modified after it
+ * - the keys that changed most recently in the standby
  */
 async function sampleSnapshotKeys(
   snapshot: SourceSnapshot,

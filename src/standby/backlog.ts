@@ -1,6 +1,7 @@
 /**
- * Buffers the revisions that the source has sent until the standby stores them. The watch must be read without delay,
- * because a watch that falls behind stalls etcd's writes.
+ * Buffers the revisions that arrive on the agent's watch of the source, until the standby stores them. The buffer lets
+ * the agent keep reading while the standby is slow. That matters because etcd serves a lagging watch under a lock that
+ * blocks writes.
  */
 import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { RaftKvError } from "../base/errors.ts";

@@ -1,6 +1,6 @@
 /**
- * Decides, for each new connection to the source, whether the standby catches up by a watch, needs a snapshot, or must
- * stop following to keep its data.
+ * Decides, for each new connection to the source, whether the standby catches up by a watch or from a snapshot. If the
+ * source's history has diverged, the standby stops following instead, so that its data is not overwritten.
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
@@ -37,9 +37,9 @@ export async function planCatchUp(context: FollowContext): Promise<CatchUpPlan> 
   if (writer.state.loads === 0)
     return planSnapshotCatchUp(context, (session) => loadSourceSnapshot(session, "first"));
   const isMember = (address: string): boolean => writer.notes.source.advertisedAddresses.includes(address);
-  // An unexpected cluster id is normally tolerated here, because the source may have been restored. The exception is an
-  // address that belongs to no known member, while other addresses in SOURCE do. The operator has probably listed that
-  // address by mistake.
+  // An unexpected cluster id is normally tolerated here, because the source may have been restored. But suppose that
+  // the operator gave the source's addresses as A, B and C, and only A and B are known members. Another cluster id at C
+  // probably means that C was listed by mistake, so it is refused.
   const isListedWithMembers = !isMember(source.address) && dependencies.source.addresses.some(isMember);
   await requireClusterIsRecordedSource(
     dependencies,
@@ -88,8 +88,8 @@ async function planForSameHistory(context: FollowContext): Promise<CatchUpPlan> 
   const { sourcePosition, meanRevisionBytes } = writer.notes.progress;
   const [own, now] = [writer.state.revision, await readSourcePosition(source)];
   writer.applyPhaseEvent({ kind: "continued" });
-  // If the source is still fenced for this standby, a takeover is unfinished, so restore the phase "fenced". The
-  // standby loses that phase whenever it stops following (phase "held").
+  // If the source still has the fence alarm that this standby raised, a takeover is unfinished. The standby forgets a
+  // takeover whenever it stops following, so apply the event "fencing" to put it back into the phase "fenced".
   if ((await corruptAlarmMemberIds(source)).includes(fenceAlarmMemberId(writer.standby.clusterId)))
     writer.applyPhaseEvent({ kind: "fencing" });
   writer.updateNotes({ source: { addresses: dependencies.source.addresses } });
@@ -113,7 +113,10 @@ async function planSnapshotCatchUp(context: FollowContext, prepare: FollowTask):
   );
 }
 
-/** Resolves to whether the source has lost all users. If it never had keys, that is the only sign that it was wiped. */
+/**
+ * Detects that a source with users but no keys was wiped. There are no revisions to compare, so the only sign is that
+ * the standby has users while the source has none.
+ */
 async function hasSourceLostAllUsers({ source, writer }: FollowContext): Promise<boolean> {
   return writer.state.revision === 1 && (await hasUsers(writer.standby)) && !(await hasUsers(source));
 }

@@ -1,11 +1,11 @@
 /**
  * Only one agent at a time may write to a standby. Each write is a numbered entry in the standby's Raft log, and
  * includes the agent's progress (notes.ts). An agent becomes the writer by registering with the "claim" action. After a
- * failed write it must register again, because the failed write could otherwise still be applied later.
+ * failed write it must register again, so that the failed write cannot be applied later.
  *
- * Example: write 5 of agent id 71 times out. The process registers again with id 93. If write 5 was already applied,
- * the reply includes its revisions. If write 5 arrives later, the standby refuses it, because 71 is no longer the
- * writer.
+ * Example: write 5 of agent id 71 times out. The process registers again with id 93, and the standby replies with its
+ * current state. If write 5 was already applied, that state reflects it. If write 5 arrives later, the standby refuses
+ * it, because 71 is no longer the writer.
  */
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { assert, requireDefined } from "../base/assert.ts";
@@ -117,7 +117,7 @@ export class StandbyWriter implements Disposable {
     }
   }
 
-  /** The agent's progress, including changes that only its next write will store in the standby. */
+  /** The agent's progress. It can include unsaved updates, which the next write stores in the standby. */
   get notes(): Notes {
     return this.#notes;
   }
@@ -145,8 +145,8 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Records that the source has reached this revision. If the standby is behind, it leaves the phase "sealed", in which
-   * a takeover considers the copy complete.
+   * Records that the source has reached this revision. If the standby lacks that revision, its copy is incomplete, so a
+   * standby in the phase "sealed" goes back to "fenced".
    */
   recordSourceRevision(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision)
@@ -236,8 +236,8 @@ export class StandbyWriter implements Disposable {
     const { agentId, standby } = this;
     const { clock, retryTimeoutMs, source } = this.#dependencies;
     const phase = phaseEvent ? nextPhase(this.phase, phaseEvent) : this.phase;
-    // The write that registers the agent ("claim") stores no progress, so it must not mark the rate limiter's state as
-    // saved.
+    // The rate limiter's state is saved as part of the notes, but the standby ignores the notes of a "claim" write. So
+    // skip `captureStateForSaving` for a claim, which would wrongly mark the state as saved.
     const cost = step.action === "claim" ? null : source.budget.captureStateForSaving();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = codecOfNativeMessage("raft.StandbyNotes")

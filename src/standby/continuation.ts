@@ -3,8 +3,8 @@
  * enough, because a restore of etcd can keep it.
  *
  * Example: the standby is at revision 1000. The source is restored to 990, and new writes take it to 1020. The check
- * reads keys that the standby changed in revisions 937 to 1000 from both clusters, each at its revision. The changes
- * after 990 differ, so the histories have diverged ("parted").
+ * samples the changes in the standby's last 64 revisions. If revision 995 changed key k, it reads k at revision 995
+ * from both clusters. The results differ, so the histories have diverged ("parted").
  */
 import { isCompacted } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
@@ -17,7 +17,7 @@ import { KeyspaceComparison } from "./comparison.ts";
 import type { ClusterLink } from "./rpc/link.ts";
 import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 
-/** The number of the standby's last revisions whose changes are compared with the source. */
+/** How many revisions are compared with the source, counting back from the standby's current revision. */
 const COMPARED_REVISION_COUNT = 64;
 /**
  * How many keys of each revision are compared. One is not enough, because two different transactions can make the same
@@ -128,7 +128,7 @@ async function isKeySameInBothClusters(
   }
 }
 
-/** Resolves to some keys of each of the standby's last revisions, the newest first. */
+/** Samples the keys that changed in the standby's most recent revisions, a few per revision. The newest change comes first. */
 export function fetchLastChangedKeys({ standby, state }: StandbyWriter): Promise<readonly ChangedKey[]> {
   const after = Math.max(1, state.revision - COMPARED_REVISION_COUNT, state.compactedRevision);
   return standby.withMemberConnection(async (link) => {

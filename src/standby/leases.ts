@@ -41,8 +41,9 @@ export async function fetchStandbyLeases({ standby }: StandbyWriter): Promise<Tt
 }
 
 /**
- * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period. The
- * time is derived from the lease id and the wall clock, so restarting the agent does not postpone the refresh.
+ * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period of
+ * wall-clock time, at an offset that is derived from its id. Restarting the agent therefore does not postpone a
+ * refresh.
  */
 export function expireCachedTtls(
   known: TtlSecondsByLease,
@@ -62,8 +63,9 @@ export function expireCachedTtls(
 }
 
 /**
- * Fetches and encodes the leases to which these key versions are attached, so that a backup of the standby has the
- * correct TTLs. Fetches only as many leases as the source's rate limit allows without waiting.
+ * Fetches and encodes the leases to which these key versions are attached, so that they can be stored together with the
+ * keys. Polling would copy the TTLs later, but a backup taken from the standby in between would lack them. Fetches only
+ * as many leases as the source's rate limit allows without waiting.
  */
 export async function fetchLeasesOfKeys(
   source: ClusterLink,
@@ -99,8 +101,9 @@ async function fetchLeaseTtls(
 }
 
 /**
- * Makes the standby's leases equal to `wanted`. Where a TTL differs, it is first fetched from the source again and
- * updated in `wanted`. Resolves to true if the standby needed no change. Rejects with RaftKvError.
+ * Makes the standby's leases equal to `wanted`. If the standby and `wanted` disagree on a lease's TTL, the TTL in
+ * `wanted` is first refreshed from the source. Resolves to true if the standby needed no change. Rejects with
+ * RaftKvError.
  */
 export async function reconcileLeases(
   source: ClusterLink,

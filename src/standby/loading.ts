@@ -1,4 +1,7 @@
-/** Brings a standby up to date from a snapshot of its source, unless the standby may have writes that the source has lost. */
+/**
+ * Brings a standby up to date from a snapshot of its source. If the source seems to have lost writes, the standby keeps
+ * its data instead, because it may have their only copy.
+ */
 import type { RaftKvError } from "../base/errors.ts";
 import { countKeysAtRevision, latestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { StandbyWriter, type FollowContext } from "./claim.ts";
@@ -36,7 +39,10 @@ export function stopFollowingAndCreateError(writer: StandbyWriter, why: string):
   return error;
 }
 
-/** Copies the missing revisions from a snapshot, which costs etcd far less than a watch that is behind. Rejects with RaftKvError. */
+/**
+ * Copies the missing revisions from a snapshot. For etcd, sending a snapshot is far cheaper than replaying many old
+ * revisions to a watch. Rejects with RaftKvError.
+ */
 export async function catchUpFromSnapshot(session: FollowSession): Promise<void> {
   const { dependencies, writer } = session;
   dependencies.log.info("the standby is far behind, so it catches up from a snapshot");

@@ -11,13 +11,16 @@ import { adoptSourceRateLimits } from "./source.ts";
 import { returnToFollowing } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
-/** Up to this many leases, every poll fetches all TTLs from the source instead of using cached ones. */
+/** If the source has at most this many leases, every poll fetches all their TTLs instead of using cached ones. */
 const MAX_LEASES_WITHOUT_TTL_CACHE = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
 /** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
 const PAUSE_TO_TASK_DURATION_RATIO = 10;
-/** A comparison may start this late, or stall for this long, before it is reported as overdue. */
+/**
+ * The periodic comparison of the standby's keys with the source's may start this late, or stall for this long, before
+ * it is reported as overdue.
+ */
 const COMPARISON_GRACE_MS = 60_000;
 
 /**

@@ -27,11 +27,11 @@ interface SourceNotes {
 interface ProgressNotes {
   /** The highest revision that an agent has seen at the source. */
   readonly sourceRevision: Revision;
-  /** The standby has every revision that the source had at this time. */
+  /** The time up to which the copy is known to be complete: the standby has every revision that the source wrote before it. */
   readonly upToDateAsOfMs: number;
   /** The source's term, applied index, revision and database size at `upToDateAsOfMs`. */
   readonly sourcePosition: SourcePosition | null;
-  /** How far the standby was behind the source at the last measurement: the time since `upToDateAsOfMs`. */
+  /** The replication lag, as last measured: the time of that measurement minus `upToDateAsOfMs`. */
   readonly lagMs: number;
   /**
    * The source's applied index minus its revision. This difference never decreases, unless the source was restored from
@@ -89,7 +89,10 @@ interface AgentNotes {
   readonly hasReleasedWriteAccess: boolean;
   /** Why the agent does not follow the source. Empty while it follows. */
   readonly notFollowingReason: string;
-  /** The error that ended the last connection to the source. It is kept while the agent waits for its next snapshot. */
+  /**
+   * The error that ended the last connection to the source. If the rate limiter delays the next snapshot download, the
+   * agent quotes this error to tell the operator why the previous attempt failed.
+   */
   readonly lastConnectionError: string;
   /** When the notes were stored. */
   readonly reportedAtMs: number;

@@ -4,8 +4,8 @@
  * - loading: The standby has no data yet, or a snapshot is replacing its data.
  * - following: The agent copies each revision.
  * - held: The source's history has diverged, so the standby keeps its data until --reload.
- * - fenced: A takeover has begun, so the source may refuse writes.
- * - sealed: The fenced source is fully copied, and its cluster id, revision, users and members are recorded.
+ * - fenced: A takeover has begun. It has fenced the source (made it refuse writes), or is about to.
+ * - sealed: The source is fenced and fully copied. The standby has recorded its cluster id, revision, users and members.
  * - open: The standby has taken over, and accepts writes.
  */
 import { assert } from "../base/assert.ts";

@@ -47,7 +47,7 @@ export class FollowSession implements FollowContext {
   #usersMayBeStale = true;
   #userCopyingQueueTail: Promise<void> = Promise.resolve();
 
-  /** The watch delivers the revisions after `start`. */
+  /** When the session runs, it watches the source for the revisions after `start`. */
   constructor({ dependencies, source, writer }: FollowContext, start: Revision = writer.state.revision) {
     this.dependencies = dependencies;
     this.source = source;
@@ -119,8 +119,9 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Writes the batch to the standby, skipping revisions that the standby already has. The caller must first have
-   * checked whether the source's users have changed.
+   * Writes the batch to the standby, skipping revisions that the standby already has. If the source's users have
+   * changed, the caller must first copy them or restrict reads to root (see `copyUsers`). That keeps a user whose
+   * permission was revoked from reading the new revisions.
    */
   async copyRevisions(batch: readonly RevisionChanges[]): Promise<void> {
     const { writer } = this;
@@ -156,8 +157,8 @@ export class FollowSession implements FollowContext {
         if (fault !== null) throw this.source.unavailableError(fault);
       }
     } catch (error) {
-      // A revision was too large for a watch response. Storing a huge mean revision size makes the next connection
-      // catch up from a snapshot instead.
+      // If a revision is too large for a watch response, only a snapshot can deliver it. The next connection chooses a
+      // snapshot if the backlog, estimated from `meanRevisionBytes`, is too large for a watch. So store a huge mean.
       if (isResponseTooLarge(error))
         this.writer.updateNotes({
           progress: { meanRevisionBytes: (this.#watchLagMonitor.meanRevisionBytes = MAX_LINK_MESSAGE_BYTES) },
@@ -167,8 +168,8 @@ export class FollowSession implements FollowContext {
   }
 
   /**
-   * Runs the check for a lagging watch. Its calls have the long timeout, because they may queue behind the chunks of a
-   * snapshot.
+   * Polls the source, to detect when the watch falls too far behind. The polls use `LONG_CALL_TIMEOUT_MS`, because they
+   * may queue behind the chunks of a snapshot.
    */
   #monitorWatchLag(): Promise<void> {
     return this.#watchLagMonitor.run(
@@ -198,16 +199,17 @@ export class FollowSession implements FollowContext {
    * Writes the remaining backlog to the standby after the connection has ended. If the source is lost, the backlog is
    * the only copy of its last revisions.
    *
-   * The source's users can no longer be checked, so they are assumed to be unchanged unless there was a sign of a
-   * change. Assuming the opposite would restrict the standby's reads to root every time that a busy source fails.
+   * The agent can no longer check whether the source's users have changed. It could mark the standby's users as stale
+   * to be safe, but a standby with stale users lets only root read. That would lock clients out whenever a busy source
+   * fails, so the agent marks the users only if there was a sign of a change.
    */
   async #flushBacklog(): Promise<void> {
     const { writer } = this;
     if (this.#backlog.batchCount === 0 || this.#lastReceivedSourceRevision <= writer.state.revision) return;
     if (this.#usersMayBeStale || writer.notes.users.isCopyPending) {
       if (!(await hasAuthEnabled(writer.standby))) return;
-      // Force the next agent to download the users again. Otherwise an agent of release 0.5 would never clear
-      // `isCopyPending`, which is set below and lets only root read.
+      // `isCopyPending` is set below, and the agent that next connects to the source must clear it. An agent of release
+      // 0.5 clears it only after downloading the users, so force that download.
       forceRecheckOfUsers(this);
       // `isCopyPending` restricts reads to root, and must take effect before the new revisions are readable. It needs its
       // own write, because members apply a write's revisions before its notes.

@@ -110,7 +110,10 @@ export class SourceSnapshot implements AsyncDisposable {
     }
   }
 
-  /** Yields all key versions in revision order. It regularly yields to the event loop, so that the watch keeps being read. */
+  /**
+   * Yields all key versions in revision order. It pauses regularly, so that the agent can keep reading its watch of the
+   * source.
+   */
   async *keyVersions(): AsyncGenerator<SnapshotKeyVersion, void> {
     const { clock } = this.#dependencies;
     let endMs = clock.nowMs() + TIME_SLICE_MS;

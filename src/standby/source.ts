@@ -188,7 +188,10 @@ export async function fetchWarningIfFormerSourceRuns(
   return warningIfFormerSourceRuns(state, running);
 }
 
-/** Returns the warning that the former source answers at the `running` addresses, or null if there are none. */
+/**
+ * Returns a warning that tells the operator to stop the former source. `running` lists the addresses at which the
+ * source still answers. Returns null if the list is empty.
+ */
 export function warningIfFormerSourceRuns(state: StandbyState, running: readonly string[]): string | null {
   const phase = phaseOf(state);
   const harm =

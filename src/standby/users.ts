@@ -24,14 +24,15 @@ const AUTH_STATUS_RPC = typedRpc("etcdserverpb.Auth", "AuthStatus");
  */
 const MIN_ETCD_MINOR_FOR_AUTH_STATUS = 5;
 /**
- * The first minor version of etcd 3 that checks permissions while it is fenced. Earlier versions then let anybody
- * change users and roles.
+ * The first minor version of etcd 3 that checks permissions while it is fenced. While an earlier version is fenced,
+ * anybody can change its users and roles.
  */
 const MIN_ETCD_MINOR_FOR_SAFE_FENCE = 6;
 
 /**
- * The auth revision of a source that has never had a user, and so cannot have authentication enabled. The agent then
- * skips its probe with an empty login, which etcd's alerts would count as a failed request.
+ * The auth revision of a source that has never had a user, and so cannot have authentication enabled. At this revision
+ * the agent skips `probeAuthEnabled`, whose deliberately failing login would count as a failed request in etcd's
+ * alerts.
  */
 const INITIAL_AUTH_REVISION = 1;
 /**
@@ -40,11 +41,15 @@ const INITIAL_AUTH_REVISION = 1;
  */
 const PREFIX_FORCING_RECHECK_OF_USERS = "doubted ";
 
-/** The minimum pause between checks of users through /metrics. etcd renders all its metrics for each request, in about 5 ms. */
+/**
+ * The minimum pause between two reads of the auth revision from etcd's /metrics, by which the agent detects changed
+ * users. Each read makes etcd render all its metrics, which takes about 5 ms.
+ */
 const MIN_METRICS_POLL_INTERVAL_MS = 400;
 /**
- * The minimum pause between checks for changed users, if each check adds an entry to etcd's log. The agent's rate
- * limiter allows one such call a second, and `copyUsersPeriodically` uses half of that rate.
+ * The minimum pause between two reads of the auth revision with AuthStatus, the fallback when /metrics is unavailable.
+ * Each call adds an entry to etcd's log. The agent's rate limiter allows one entry a second, and
+ * `copyUsersPeriodically` uses half of that rate.
  */
 const MIN_AUTH_STATUS_POLL_INTERVAL_MS = 2000;
 
@@ -55,8 +60,8 @@ export const USERS_NOT_COPIED_MESSAGE =
  * Resolves to a text such as "true 7": whether the source has authentication enabled, and its auth revision. Resolves
  * to null if the auth revision cannot be read. Rejects with ClusterCallError.
  *
- * If etcd's metrics do not provide the auth revision, it must be read with AuthStatus. That call adds an entry to
- * etcd's log, so it is made only if authentication is enabled or `mayLog` is true.
+ * For etcd, the auth revision is read from the /metrics endpoint if possible. The fallback is AuthStatus. That call
+ * adds an entry to etcd's log, so it is made only if authentication is enabled or `mayLog` is true.
  */
 export async function fetchAuthEnabledAndRevision(
   context: ReadOnlyFollowContext,
@@ -91,8 +96,9 @@ export async function hasUncopiedUserChanges(context: ReadOnlyFollowContext): Pr
 }
 
 /**
- * Forces the next check of users to use a snapshot, because a source that was rolled back can reach the same auth
- * revision with different users. Does nothing if the source has never had a user.
+ * Makes the next `copyUsers` download a snapshot and compare its users, even if the auth revision is unchanged. A
+ * source that was rolled back can reach the same auth revision with different users. Does nothing if the source has
+ * never had a user.
  */
 export function forceRecheckOfUsers({ writer }: FollowContext): void {
   const { authEnabledAndRevision: usersMark } = writer.notes.users;
@@ -104,8 +110,8 @@ export function forceRecheckOfUsers({ writer }: FollowContext): void {
 }
 
 /**
- * Returns whether the source is an etcd that serves anonymous calls. Authentication is then disabled, so its users have
- * no effect.
+ * Returns whether the source is an etcd whose authentication is off, so that its users have no effect. Two signs must
+ * agree: the source serves the agent's anonymous calls, and the notes do not record authentication as enabled ("true").
  */
 function sourceIsEtcdWithAuthDisabled({ source, writer }: FollowContext): boolean {
   return (
@@ -159,9 +165,12 @@ async function haveUsersChanged({ source, writer }: FollowContext, mark: string 
 export type UserChangeDetectionEffort = "quick" | "thorough" | "final";
 
 /**
- * Copies the source's users if they have changed. If the rate limiter allows no snapshot yet, marks the standby's users
- * as stale instead. Either way, it is then safe to copy the revisions received before this call. Calls must not
- * overlap. Rejects with RaftKvError.
+ * Copies the source's users if they have changed. This needs a snapshot, because only a snapshot has the password
+ * hashes. If the rate limiter allows no snapshot yet, marks the standby's users as stale instead, which lets only root
+ * read.
+ *
+ * Either way, nobody can read with a revoked permission, so the caller may go on to copy the revisions that it received
+ * before this call. Calls must not overlap. Rejects with RaftKvError.
  */
 export async function copyUsers(context: FollowContext, depth: UserChangeDetectionEffort): Promise<void> {
   const { source, writer } = context;
@@ -170,15 +179,16 @@ export async function copyUsers(context: FollowContext, depth: UserChangeDetecti
   const usersMark = await fetchAuthEnabledAndRevision(context, hadUsers || depth === "final");
   const awaitsUsers =
     (usersMark === null && writer.notes.users.isCopyPending) || (await haveUsersChanged(context, usersMark));
-  // Record whether the standby's users are stale before downloading a snapshot, because the download may fail.
+  // The snapshot download below may fail, so first record whether the standby's users are stale.
   if (awaitsUsers || writer.notes.users.isCopyPending)
     await writer.saveNotes({ users: { isCopyPending: awaitsUsers } }, { kind: "changed" });
   if (usersMark === writer.notes.users.authEnabledAndRevision) return;
   const isDue = awaitsUsers || depth === "final" || (hadUsers && depth === "thorough");
   if (usersMark === null && !isDue) return;
   if (usersMark !== null && writer.phase.name === "sealed") await writer.saveNotes({}, { kind: "changed" });
-  // While its users are outdated, a standby normally lets only root read. A standby without authentication cannot
-  // enforce that, so new keys must wait until the users have been copied.
+  // While its users are stale, a standby normally lets only root read. But if the source has just enabled
+  // authentication, the standby still has it disabled, and would let anybody read. In that case, copy no new keys until
+  // the users have been copied.
   const holdsKeys =
     awaitsUsers &&
     !(await hasAuthEnabled(writer.standby)) &&
@@ -199,9 +209,11 @@ export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
 }
 
 /**
- * Copies the snapshot's users, unless they may have been changed while a fence disabled permission checks. The caller
- * must get `usersMark` from `fetchAuthEnabledAndRevision` before it downloads the snapshot, so that the next check detects any
- * change that the snapshot missed.
+ * Copies the snapshot's users, unless an unauthorized client could have changed them. That is possible while etcd
+ * before 3.6 is fenced, because it skips permission checks in that state.
+ *
+ * The caller must get `usersMark` from `fetchAuthEnabledAndRevision` before it downloads the snapshot. If the snapshot
+ * misses a change, the stored mark is then outdated too, so the next `copyUsers` detects the change.
  */
 export async function copyUsersFromSnapshot(
   context: FollowContext,
@@ -234,7 +246,10 @@ export async function fenceDisablesPermissionChecks(
   return (await mightSkipAuthWhenFenced(dependencies.source, source)) && hasAuthEnabled(standby);
 }
 
-/** Resolves to whether a member may run etcd before 3.6, which checks no permissions while it is fenced. */
+/**
+ * etcd before 3.6 checks no permissions while it is fenced. Resolves to true unless all members are known to be newer,
+ * or RaftKV.
+ */
 export async function mightSkipAuthWhenFenced(
   cluster: ClusterLinkOptions,
   source: ClusterLink,
@@ -244,7 +259,7 @@ export async function mightSkipAuthWhenFenced(
   );
 }
 
-/** Resolves to whether the source may be fenced now, in a way that lets unauthorized clients change its users. */
+/** Resolves to true if the source is possibly fenced now, and a fence would let unauthorized clients change its users. */
 export async function mightBeFencedAndSkippingAuth(context: FollowContext): Promise<boolean> {
   const { source, writer } = context;
   const mayBeFenced = isTakingOver(writer.phase) || (await corruptAlarmMemberIds(source)).length > 0;

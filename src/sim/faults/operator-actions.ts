@@ -27,7 +27,7 @@ export class OperatorActions {
     });
   }
 
-  /** Starts no new actions. */
+  /** Abandons all actions in progress. The operator sends no more calls, and receives no more responses. */
   stop(): void {
     this.#leaderClient.stop();
     this.#membershipActions.stop();

@@ -117,7 +117,8 @@ export class RandomFaults {
       const target = random.pick(servers);
       this.#injectAndCount(random.pick([first, ...others]), target);
       for (let i = 1; i < settings.faultsAtOnce; i += 1) {
-        // Half of the extra faults hit the same server, so that it is killed while it stops, for example.
+        // Half of the extra faults hit the same server as the first fault. For example, a server can be killed in the
+        // middle of a graceful shutdown.
         const server = random.chance(0.5) ? target : random.pick(servers);
         const kind = random.pick([first, ...others]);
         timeline.schedule(random.intSkewedToMin(0, FAULT_START_SPREAD_US), () =>
@@ -222,7 +223,7 @@ export class RandomFaults {
     );
   }
 
-  /** Separates two servers from each other only. */
+  /** Cuts the link between two random servers in both directions. Their links to all other servers are unaffected. */
   #cutLinkBetweenTwoServers(): boolean {
     const { random, servers, network } = this.#cluster;
     const [a, b] = random.shuffle(servers);

@@ -50,8 +50,8 @@ export function checkSpaceReclaimed(healed: HealedCluster): void {
   // Allow for two segments that cannot be freed: the one with the latest write, and the one into which garbage
   // collection copies live values.
   const maxBytes = MAX_SPACE_AMPLIFICATION * liveBytes + 2 * segmentBytes;
-  // Allow extra time if a member is down: a snapshot transfer to it keeps the snapshot's files until the transfer times
-  // out.
+  // If a member is down, the leader may be in the middle of sending it a snapshot. The leader cannot delete that
+  // snapshot's files until the transfer times out, so allow extra time.
   const heldUs =
     leader.node.status().configuration.length > runningMembers.length ? 1000 * MAX_FOLLOWER_SILENCE_MS : 0;
   const endUs = cluster.timeline.nowUs + CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs + heldUs;

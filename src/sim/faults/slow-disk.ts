@@ -9,8 +9,9 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts"
 import { rangeOperationWithDefaults } from "../../net/requests/request-format.ts";
 
 /**
- * The latency of one disk read. Range requests and garbage collection make about a dozen reads in two event loop turns,
- * and a heartbeat may have to wait for all of them.
+ * The latency of one disk read. It must be low enough that a correct leader still sends its heartbeats in time. A
+ * heartbeat can be delayed by about a dozen reads: those that range requests and garbage collection make in two event
+ * loop turns.
  */
 const DISK_READ_LATENCY_US = 4000;
 /** How many times the transaction reads all keys, so that it lasts several election timeouts. */

@@ -10,9 +10,9 @@ import { sendRandomRead } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
 import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts";
 
-/** The probability of testing slow readers. It applies only to runs that split reads into steps of a few keys. */
+/** The probability that an eligible run tests slow readers. Only runs that split reads into steps of a few keys are eligible. */
 const SLOW_READER_TEST_CHANCE = 0.5;
-/** The probability that the history limits are lifted during the phase. */
+/** The probability that `compactDuringSlowReads` temporarily lifts the limits on retained revisions. */
 const UNLIMITED_HISTORY_CHANCE = 0.8;
 const COMPACTION_ROUNDS = 8;
 const READS_PER_ROUND = 3;

@@ -1,15 +1,16 @@
 /**
- * One leadership transfer or membership change at a time in a healthy cluster. Each must have the promised result:
+ * Tests one leadership transfer or membership change at a time in a healthy cluster:
  *
- *   a transfer to a follower               it leads, without waiting for its election timeout (dissertation §3.10)
- *   a transfer to a dead server            the leader stays in its term and accepts writes
- *   SIGTERM for the leader                 another server leads, without an election timeout
- *   a follower is removed while cut off    it disturbs no leader afterwards (M4), and can be added again (M5)
- *   the leader is cut off with a removal   the removal is undone everywhere (M3), also after a restart
- *     that no other server has
- *   the leader is removed                  another server leads (M4), and the removed one can be added again
- *   a removal would leave no quorum        it is refused
- *   a new server is added                  it soon votes (M5)
+ * - Leadership is transferred to a follower. It must lead without waiting for its election timeout (dissertation
+ *   §3.10).
+ * - Leadership is transferred to a dead server. The leader must stay in its term and accept writes.
+ * - The leader gets SIGTERM. Another server must lead without waiting for an election timeout.
+ * - A follower is removed while it is cut off. It must disturb no leader afterwards (M4), and can be added again (M5).
+ * - The leader appends a member's removal, but is cut off before it can replicate the entry. The removal must be undone
+ *   everywhere (M3), and stay undone after a restart.
+ * - The leader is removed. Another server must lead (M4), and the removed server can be added again.
+ * - A removal would leave no quorum. It must be refused.
+ * - A new server is added. It must soon vote (M5).
  */
 import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import { findMemberById, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
@@ -135,8 +136,9 @@ function removeFollower(healed: HealedCluster): void {
 }
 
 /**
- * Isolates the leader with an unreplicated member removal, which the next leader must overwrite. Before the old leader
- * reconnects, it compacts its log or is stopped. Afterwards it is killed and restarted.
+ * Asks the leader to remove a member, and isolates the leader before it can replicate that entry. The next leader must
+ * overwrite the entry. Before the old leader reconnects, it compacts its log or is stopped. Afterwards it is killed and
+ * restarted.
  */
 function rollBackUncommittedRemoval(healed: HealedCluster): void {
   const picked = healed.pickFollower();

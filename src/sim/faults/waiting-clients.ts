@@ -9,11 +9,11 @@ import { grantWithAutoId, renewLeaseAndCheck, queryLeaseTtlAndCheck } from "../w
 import { RANGE_WORKLOAD_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** The virtual time in which the slowest server clock advances by one second. */
+/** How much virtual time passes while the slowest server clock, which runs at 90% speed, counts one second. */
 const ONE_SECOND_ON_SLOWEST_CLOCK_US = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const MAX_LEASE_EXPIRY_DELAY_US = 600_000;
-/** The interval at which the leader checkpoints the remaining TTL of a lease of `LONG_TTL_SECONDS`. */
+/** How often the leader saves a lease's remaining TTL in the Raft log, if the lease was granted for `LONG_TTL_SECONDS`. */
 const TTL_CHECKPOINT_INTERVAL_SECONDS = 10;
 const LONG_TTL_SECONDS = 120;
 const LEASE_RENEWAL_INTERVAL_US = 400_000;
@@ -113,8 +113,9 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
-  // Each iteration renews one lease and restarts the leader. So in the second iteration, the renewal must clear a
-  // remaining TTL that was checkpointed by an earlier leader.
+  // A renewal must clear the remaining TTL that was saved for the lease. Each iteration renews one lease, and then
+  // restarts the leader. The second iteration therefore tests that a new leader clears a TTL that its predecessor
+  // saved.
   for (const lease of renewed.filter((each) => each !== null)) {
     healed.runUntilSettled(renewLeaseAndCheck(client, lease));
     const { server } = healed.leader ?? {};
@@ -131,7 +132,8 @@ function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void 
  * Checks that renewals keep a lease alive while a write takes seconds to apply (rule W5).
  *
  * Also tests the reuse of lease ids. Entries queued behind the slow write revoke two other leases, and grant their ids
- * again. Until those entries are applied, the leader keeps counting down the old leases' TTLs.
+ * again. Until those entries are applied, the leader keeps counting down the old leases' TTLs. The expiry of an old
+ * lease must not end the new lease with the same id.
  */
 function renewLeaseDuringSlowTxn(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;

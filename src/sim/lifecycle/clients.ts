@@ -1,6 +1,6 @@
 /**
- * Clients that check the cluster as a black box. Each checked key is written only once, so every linearizable read
- * after the write must return the same value.
+ * Clients that check the cluster as a black box. Each checked key is written only once. After that write is
+ * acknowledged, every linearizable read of the key must return the written value.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { methodPathsWhere } from "../../net/methods.ts";
@@ -14,8 +14,8 @@ import type { ClusterSite } from "./site.ts";
 
 const MAX_THINK_TIME_MS = 400;
 /**
- * The peer RPCs that must refuse anonymous callers. Three are left out: a member without files accepts the Claim RPC
- * from anyone, and the Admit and Restore RPCs need --auto-join.
+ * The peer RPCs that are checked to refuse anonymous callers. Claim is left out because a member without files accepts
+ * it from anyone. Admit and Restore are left out because a member without --auto-join refuses them for every caller.
  */
 const PEER_ONLY_PATHS = methodPathsWhere(
   ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
@@ -28,7 +28,7 @@ export interface OutcomeCounts {
 }
 
 export class Clients {
-  /** Set to false to leave the cluster idle, so that its log tail stays unchanged and it takes no checkpoints. */
+  /** While this is false, the clients send no writes. The members' logs then stop growing, and no checkpoints are taken. */
   shouldWrite = true;
   readonly #site: ClusterSite;
   readonly #outcomeCounts: OutcomeCounts;
@@ -118,7 +118,7 @@ export class Clients {
   async #checkAnonymousCallsFail(machine: SimMachine): Promise<void> {
     const site = this.#site;
     const { expectedClusterId, authenticator } = site;
-    // Skip a member without files: it knows no users, so it cannot authenticate these calls.
+    // Skip a member without files. Users are stored in those files, so the member cannot be expected to demand a login.
     if (!machine.drive.volume.hasMemberFiles || !(machine.hasStartedWithFiles || machine.isServing)) return;
     const client = new RpcClient("KeyValueStore", machine.address, authenticator.dialer);
     const fields = { clusterId: expectedClusterId, to: site.machines.indexOf(machine), name: "state" };

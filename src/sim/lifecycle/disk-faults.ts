@@ -123,17 +123,18 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
       `the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`,
     );
     disk.capacityBytes = disk.usedBytes;
-    // Leave the disk full. `FaultRound` frees it later, after checking that the member can start by releasing its reserve
-    // file.
+    // If the member has its reserve file, return an undo function that leaves the disk full. `FaultRound` first checks
+    // that the member can start by releasing the reserve, and only then frees the disk.
     if (hasReserve) return () => {};
     return () => void (disk.capacityBytes = Infinity);
   }),
 };
 
 /**
- * Acts as the operator when a member cannot catch up because a value file was deleted. A leader cannot send its
- * snapshot while a missing file may hold the last copy of a value. The operator follows the advice in the server's log:
- * create an empty file in place of the missing one, and restart the member that lost the file.
+ * Acts as the operator when a deleted value file keeps the cluster from recovering. If the file may hold the last copy
+ * of a value, the leader's snapshot is incomplete and cannot be sent, so lagging members cannot catch up. The operator
+ * follows the advice in the server's log: create an empty file in place of the missing one, and restart the member that
+ * lost the file.
  */
 export async function recreateLostValueFiles(site: ClusterSite): Promise<void> {
   const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>

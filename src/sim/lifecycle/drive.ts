@@ -68,8 +68,9 @@ export class Drive {
    * Returns the file system for one process. An operation takes effect at once, and only its result is delayed. The
    * exception is fsync, which takes effect after the delay.
    *
-   * If effects were delayed, a volume could be swapped between a member's check of its directory and its next
-   * operation. The simulator excludes that race, because no program that uses paths could avoid it.
+   * Suppose that a member verifies its directory, and then starts a write. If the write took effect after a delay, a
+   * fault could swap the volume meanwhile, and the write would hit the wrong volume. The simulator excludes that race,
+   * because no program that uses paths could avoid it.
    */
   createFileSystem(subject: string, clock: SimProcess): FileSystem {
     const { random, settings, fail } = this.#environment;

@@ -2,8 +2,9 @@
  * Predicts whether the faults of a round may lose writes or keep the cluster down. It considers only the injected
  * faults, never the members' reactions.
  *
- * Example with three members: if m0 is rolled back to an older copy, every write must survive. If m1 is also cut off, a
- * write that only m0 and m2 had may be lost, because m0 and m1 can later elect a leader without it.
+ * Example with three members: m0 is rolled back to an older copy of its files. Every write must survive, because m1 and
+ * m2 are an undisturbed majority. Now suppose that m1 was also cut off, so that a write reached only m0 and m2. After
+ * the rollback only m2 has that write, and m0 and m1 can elect a leader that lacks it.
  */
 import { majority } from "../../engine/raft/quorum.ts";
 import type { SimMachine } from "./machine.ts";
@@ -66,8 +67,9 @@ export class FaultImpact {
    * members to rejoin, and too few may be left.
    */
   get isClusterAllowedToStayDown(): boolean {
-    // A member rebuilds a lost state file by asking all voters for their terms. That needs every voter's other files to
-    // be intact, and an exact record of the member's last synced entry.
+    // A member that has lost only its state file need not rejoin: it can rebuild the file by asking all voters for
+    // their terms. The simulator relies on this only if no member has a damaged log, keys or snapshot file
+    // ("impaired"), and every member that lost its state file has an up-to-date `synced-end` file.
     const canPollTerms =
       this.#countMembersWith("impaired") + this.#countMembersWith("stateLost", "markBehind") === 0;
     const unfit = [...this.#effectsByMachine.values()].filter(

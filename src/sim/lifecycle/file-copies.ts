@@ -8,16 +8,17 @@ import type { ClusterSite } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /**
- * The longest time that copying a member's files takes. It is shorter than the time for which a member keeps the files
- * that a checkpoint has superseded.
+ * The longest time that copying a member's files takes. After a checkpoint, a member keeps the obsolete files for a
+ * while. The copy must finish before the member deletes them.
  */
 const MAX_COPY_DURATION_MS = 6000;
 /** Limits the puts during a copy. On a fast network they would otherwise exceed the run's event limit. */
 const MAX_PUTS_DURING_COPY = 300;
 const COPY_CHUNK_BYTES = 1024;
 /**
- * The delay before the first copy. A member whose disk was full keeps no obsolete files for copying tools until it has
- * measured its free space again (reserve-keeper.ts).
+ * The delay before the first copy. A member normally keeps obsolete files for a while, in case a tool is copying them.
+ * It stops doing so when its disk is full, and resumes only after it has measured its free space again
+ * (reserve-keeper.ts). This delay leaves time for that measurement.
  */
 const DELAY_BEFORE_COPY_MS = 200;
 /**

@@ -98,8 +98,9 @@ export class WriteLedger {
   }
 
   /**
-   * Checks that a member does not destroy the last copy of an acknowledged write. Call it before the member removes,
-   * truncates or replaces the file; the check runs right after that operation.
+   * Checks that a member does not destroy the last copy of an acknowledged write. Call it just before the member
+   * removes, truncates or replaces the file. It notes which writes the file holds now, and schedules a check that they
+   * still exist on some volume after the operation.
    */
   checkLastCopyOfWritesKept(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;

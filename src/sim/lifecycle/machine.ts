@@ -31,7 +31,10 @@ export interface MachineFlags {
   initialClusterState: "new" | "existing" | "rejoin";
   autoRejoin: boolean;
   forceNewCluster: boolean;
-  /** The value of --secret. With a secret, AuthEnable does not need every voter to be running. */
+  /**
+   * The value of --secret. Without a configured secret, AuthEnable fails while a voter is down, because the member
+   * cannot verify that this voter would still accept its calls.
+   */
   secret?: string;
   /** The value of --restore: the path of a backup. */
   restore?: string;

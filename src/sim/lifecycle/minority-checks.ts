@@ -1,4 +1,4 @@
-/** Checks that run while faults are active, provided that the faults affect only a minority of the members. */
+/** The checks in this file run while faults are active, provided that the faults affect only a minority of the members. */
 import { check } from "../checks/violation.ts";
 import type { FaultContext } from "./fault.ts";
 import type { SimMachine } from "./machine.ts";
@@ -15,7 +15,10 @@ const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;
 const TIME_TO_DETECT_SECOND_CLUSTER_MS = 20_000;
 
-/** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
+/**
+ * Checks that undisturbed members accept writes. Also checks that a member on a wrong volume does not serve a second
+ * cluster without a warning in its status. Rejects with Violation.
+ */
 export async function checkWritableAndNoSecondCluster(context: FaultContext): Promise<void> {
   const { site, faultImpact, clients } = context;
   if (faultImpact.isMajorityDisturbed) return;

@@ -51,7 +51,10 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     };
   }),
 
-  /** Replaces the volume by an empty one. The undo restarts the member with --rejoin, which stays set. */
+  /**
+   * Replaces the volume by an empty one. The returned undo function restarts the member with --rejoin, unless it
+   * already votes again. The member keeps that flag for later starts.
+   */
   emptiedVolume: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, faultImpact } = context;
     if (site.machines.length === 1) return null;
@@ -92,7 +95,7 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
     machinesWithVolumeFault.add(spareMachine);
     if (random.chance(0.5)) await stopOrKill(context, machine);
     // Treat the clone like a rollback. While the original is unreachable, peers accept the clone as the same member at
-    // a new address, so each of the two misses the writes that the other acknowledged.
+    // a new address. The clone lacks the writes that the original has acknowledged since the copy, and vice versa.
     faultImpact.addEffects(machine, "impaired", "rolledBack");
     spareMachine.drive.mount(machine.drive.volume.copy());
     site.ledgerOfWrites.volumes.delete(spareMachine.drive.volume);
@@ -102,8 +105,8 @@ export const OPERATOR_MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInj
   }),
 
   /**
-   * Swaps the volumes of two members. With etcd's flags a member's identity comes from its files, so the two in effect
-   * swap addresses.
+   * Swaps the volumes of two members. With etcd's flags, a member's identity comes from its files. Each member
+   * therefore comes back at the other's address.
    */
   swappedVolumes: withOneVolumeFaultPerMachine(async (context, machine) => {
     const { site, random, faultImpact, machinesWithVolumeFault } = context;
@@ -138,8 +141,8 @@ export function interruptStart({ site, random }: FaultContext, machine: SimMachi
     faultCounter.increment("startInterrupted");
     if (random.chance(0.5)) machine.kill();
     else {
-      // First sync the file that records the last synced entry. If it were outdated, the checks would have to tolerate
-      // lost entries.
+      // Sync the `synced-end` file before the power cut. With an outdated file, the member might not notice that log
+      // entries are missing. The simulator would have to allow that loss, which would weaken its checks.
       for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK_FILE) file.sync();
       machine.losePower();
     }

@@ -51,7 +51,8 @@ export function truncateLastLogFile(site: ClusterSite, { host, drive: { volume }
   const found = volume.logFiles().at(-1);
   if (found === undefined) return;
   const bytes = stripLogPadding(found.file.read());
-  // Cut at a record boundary, because `WriteLedger` would count the value in a partial record as an intact copy.
+  // Cut at a record boundary. A partial record is useless to the member, but can still contain a whole value.
+  // `WriteLedger` would find that value, and wrongly count it as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(RECORD_TERMINATOR) + 1;
   site.traceOperatorAction(`the disk of ${host} cuts off ${found.path} at ${size}`);
   site.ledgerOfWrites.applyAndRecordDamage(volume, found, () => found.file.truncate(size));

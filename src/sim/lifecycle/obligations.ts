@@ -41,7 +41,10 @@ export class ExpectedDurableState {
     return copy;
   }
 
-  /** Allows the next start to lack any log entries, because faults may have removed entries undetectably. */
+  /**
+   * Stops requiring the member to recover the entries that it has persisted so far. Faults may have removed them
+   * undetectably.
+   */
   tolerateLogLoss(): void {
     this.#durablePositions = [];
   }
@@ -75,7 +78,10 @@ export class ExpectedDurableState {
     storage.persist = (changes) => this.#trackPersist(changes, persist);
   }
 
-  /** Checks that a `synced-end` file which claims to be exact covers the last durable entry. Rejects with Violation. */
+  /**
+   * If `readSyncedEnd` reports that the `synced-end` file covers all acknowledged entries, checks that the file's
+   * position really is at or after the last durable entry. Rejects with Violation.
+   */
   async checkSyncedEndFile(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
     const [identity, end] = [this.#identity, this.#durablePositions.at(-1)];
     if (identity === null || end === undefined || this.isSyncedEndFileDamaged) return;

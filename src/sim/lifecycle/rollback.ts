@@ -17,8 +17,9 @@ const COMMIT_INDEX_SAVE_WAIT_MS = 2500;
 const ELECTION_WAIT_MS = 2000;
 
 /**
- * Rolls back a majority, and resolves when the cluster is healthy again. `whileForked` runs after both the rolled-back
- * members and the other members have been started. Rejects with Violation.
+ * Restarts a majority of the members from older copies of their volumes, and resolves when the cluster is healthy
+ * again. `whileForked` runs after both the rolled-back members and the other members have been started. Rejects with
+ * Violation.
  */
 export async function rollBackMajority(
   site: ClusterSite,
@@ -27,7 +28,8 @@ export async function rollBackMajority(
 ): Promise<void> {
   const { machines, ledgerOfWrites, environment } = site;
   const { random } = environment;
-  // Skip clusters with --force-new-cluster still set: the flag would apply to the emptied volume of a rejoining member.
+  // At the end, some members rejoin with empty volumes. A member that still has --force-new-cluster set would try to
+  // force a new cluster instead, so skip this fault if any member has that flag.
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
@@ -79,9 +81,11 @@ export async function rollBackMajority(
 }
 
 /**
- * Copies the volumes at one instant. Half of the time, it then restarts all members, which begins a new term. A later
- * rollback to the copies also restarts them, and so can reach the same term again. The logs before and after the
- * rollback then hold different entries at the same index and term.
+ * Copies the volumes at one instant. In half of the calls, all members are restarted after the copy, so that a later
+ * rollback can reuse a term.
+ *
+ * Example: the copies are from term 5, and the restart begins term 6. After a rollback to the copies, the members begin
+ * term 6 again. The logs before and after the rollback now hold different entries at the same index and term.
  */
 export async function copyVolumes(
   site: ClusterSite,
@@ -131,8 +135,9 @@ async function runRandomWritesAndElections(
 }
 
 /**
- * Starts only `mixed`, a bare majority in which some members were rolled back and some were not. Checks that they elect
- * no leader.
+ * Starts only the members in `mixed`, and checks that they elect no leader. They are a bare majority, so a leader needs
+ * all their votes. But only some of them were restored from older copies, and members with diverged histories must not
+ * vote for each other.
  */
 async function checkNoElection(site: ClusterSite, mixed: readonly SimMachine[]): Promise<void> {
   for (const machine of site.machines) machine.kill();

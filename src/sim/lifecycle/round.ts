@@ -41,7 +41,7 @@ const REPAIRABLE_FAULTS = [
 const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long to wait for recovery after faults so severe that the cluster need not recover. */
 const BEST_EFFORT_RECOVERY_WAIT_MS = 10_000;
-/** The delay between stopping or starting two members: enough for an election and a few calls. */
+/** The delay after one member stops or starts, before the next member does. It is enough for an election and a few calls. */
 const DELAY_BETWEEN_STOPS_OR_STARTS_MS = 2000;
 
 export class FaultRound {
@@ -83,8 +83,8 @@ export class FaultRound {
       if (random.chance(0.15)) await this.#undoRandomFault();
     }
     await checkWritableAndNoSecondCluster(this.#context);
-    // If the victim's volume was rolled back, make a restart of all members less likely. The two together may
-    // legitimately lose writes, and most checks are then disabled.
+    // Sometimes restart all members. Do so rarely if `#victim`, the machine that gets most faults, was rolled back. A
+    // rollback combined with this restart is allowed to lose writes, which disables most checks.
     if (random.chance(this.faultImpact.hasEffect(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopOneByOne();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectRandomFault();
@@ -107,8 +107,8 @@ export class FaultRound {
     await this.#inject(kind, this.#victim);
     while (this.#undoActions.length > 0) await this.#undoRandomFault();
     const isHealthy = await this.#tryRecoverCluster();
-    // Require that no start failed on corrupt files. Otherwise a faulty rebuild would go unnoticed, because the next
-    // start recovers by rejoining.
+    // If a rebuild leaves corrupt files, the member exits, and rejoins at its next start. The cluster ends up healthy,
+    // which hides the bug. So also require that no start failed on corrupt files.
     check("Damage is repaired", startupCorruptionErrors.length === before, () => {
       return `${host} exits beside intact members: ${startupCorruptionErrors.at(-1)}`;
     });
@@ -141,11 +141,11 @@ export class FaultRound {
   }
 
   /**
-   * Stops all members, so that they cannot repair the next faults at once. They stop one by one while clients write.
-   * Resolves to the order in which they stopped.
+   * Stops all members one by one while clients write, and resolves to the order in which they stopped. The caller can
+   * then inject faults that a running member would repair at once.
    *
-   * `#victim` is in the middle of that order. The members that stopped earlier therefore lag behind it, and can later
-   * form a majority with it.
+   * `#victim` stops in the middle. With three members, the order is A, `#victim`, B, so A misses the last writes. If A
+   * and `#victim` restart first, they form a majority in which only `#victim` has stored those writes.
    */
   async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
@@ -217,8 +217,8 @@ export class FaultRound {
   }
 
   /**
-   * Waits until every member votes and serves all writes. On timeout, resolves to false if the faults were too severe
-   * to require a recovery, and otherwise rejects with Violation.
+   * Waits until every member votes, returns all acknowledged writes, and accepts a new write. On timeout, rejects with
+   * Violation, or resolves to false if this round's faults allow the cluster to stay down.
    */
   async #awaitAllServing(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];

@@ -31,7 +31,10 @@ import { grpcPathForMethod } from "../world/clients/etcd-call.ts";
 
 const CALL_TIMEOUT_MS = 2000;
 const POLL_INTERVAL_MS = 250;
-/** The default timeout for recovery: enough for each member to rebuild or rejoin in turn, and for a scrub pass. */
+/**
+ * The default timeout for recovery. It is enough for each member to rebuild or rejoin in turn, and for one background
+ * scan of the files for damage.
+ */
 const RECOVERY_TIMEOUT_MS = 90_000;
 
 export class ClusterSite {
@@ -100,7 +103,7 @@ export class ClusterSite {
     });
   }
 
-  /** Forgets the expected cluster id, so that responses of the current cluster no longer count as successes. */
+  /** Makes `isFromExpectedCluster` false for every response, until `learnClusterIdFrom` is called again. */
   forgetClusterId(): void {
     this.#expectedEtcdClusterId = 0n;
   }

@@ -47,7 +47,7 @@ export interface Get extends Invocation {
   readonly outcome: ObservedGetOutcome;
 }
 
-/** Sets the key to `value` if it has the value `expected`. */
+/** Sets the key to `value` if its current value is `expectedValue`. */
 export interface CompareAndSwap extends Invocation {
   readonly kind: "compareAndSwap";
   readonly expectedValue: Value;

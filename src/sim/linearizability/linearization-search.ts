@@ -2,13 +2,14 @@
  * Searches for a linearization of a register's accesses. This is the search of Wing and Gong with the memoisation of
  * Lowe, plus pruning that is specific to registers.
  *
- * These steps are taken as soon as real-time order allows, and never need backtracking:
+ * The following steps are taken as soon as real-time order allows, and never need backtracking. Steps 2 and 3 apply
+ * only once the search has decided to overwrite the current value.
  *
  *   1. Linearize every plain read of the current value. It changes nothing.
- *   2. When a write is due, linearize every completed write whose value is never read. The next write hides it.
- *   3. When a write is due, linearize a write together with all accesses that read its value. If one of them is a
- *      compare-and-swap, the same must be possible for the value that it writes. No other access depends on this
- *      group, so any valid order could begin with it.
+ *   2. Linearize every completed write whose value is never read. The next write hides it.
+ *   3. Linearize a write together with all accesses that read its value. If one of them is a compare-and-swap, the
+ *      group must also include all readers of the swap's new value, and so on. No other access depends on this group,
+ *      so any valid order could begin with it.
  *
  * The search branches only when no step applies: on the next write, on the next compare-and-swap, or on whether to
  * overwrite the current value. Among accesses that read and write the same values, it tries only the first to complete.
@@ -92,7 +93,7 @@ class LinearizationSearch {
   readonly #searchBudget: SearchBudget;
   readonly #visitedStates: VisitedStates;
   readonly #backtrackPoints: BacktrackPoint[] = [];
-  /** The register's current value; null if no remaining access needs it, so that a write comes next. */
+  /** The register's current value. Null means that the search is done with the value, and must linearize a write next. */
   #currentValue: RegisterValue | null = null;
   readonly #accesses: readonly RegisterAccess[];
   #bestPartialLinearization: PartialLinearization = {
@@ -172,7 +173,7 @@ class LinearizationSearch {
     }
   }
 
-  /** Sets the register's value, and linearizes every read of that value that real-time order allows next. */
+  /** Sets the register to `value`. Then linearizes the reads that returned `value`, as far as real-time order allows. */
   #setValueAndLinearizeReads(value: RegisterValue | null): void {
     this.#currentValue = value;
     this.#unlinearizedAccesses.linearizeWhere(
@@ -181,8 +182,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Allows the current value to be overwritten. Also linearizes the writes whose values are never read, which is safe
-   * here because another write follows before any read.
+   * Clears the current value, which forces the search to choose a write as its next move. Also linearizes the writes
+   * whose values are never read. That is safe here, because the next move overwrites them before any read.
    */
   #clearValueAndLinearizeUnreadWrites(): void {
     this.#currentValue = null;
@@ -293,9 +294,11 @@ function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access:
 }
 
 /**
- * Memoises the search's states. A state is the set of linearized accesses and the register's value. A new state is
- * skipped if a visited one differs only in having linearized fewer optional accesses (those with an unknown outcome):
- * any order that completes the new state would also complete the visited one.
+ * Memoises the search's states. A state is the set of linearized accesses and the register's value.
+ *
+ * A state can be skipped even without an exact match. Suppose that state A was visited, and that state B equals A
+ * except that B has linearized additional accesses with an unknown outcome. Those accesses are optional, so any order
+ * that completes B would also complete A. Searching B can therefore find nothing new.
  */
 export class VisitedStates {
   /**

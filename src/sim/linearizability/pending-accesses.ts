@@ -6,8 +6,8 @@
  *   start a   start b   end b   start c   end a   …
  *   └─ may be next ─┘   └ accesses that start from here on must come after b
  *
- * An access with an unknown outcome has no end. At equal times starts come before ends, so such accesses are
- * concurrent.
+ * An access with an unknown outcome has no end. If one access starts at the very time that another ends, the start is
+ * listed first, so the two count as concurrent.
  */
 import { assert } from "../../base/assert.ts";
 import type { RegisterAccess, RegisterValue } from "./register-access.ts";
@@ -168,8 +168,11 @@ export class UnlinearizedAccesses {
   }
 
   /**
-   * Appends an access to the linearization. `linearizeWhere` continues from the `next` pointer of the invocation node.
-   * The completion node is therefore unlinked first, so that this pointer cannot lead to a removed node.
+   * Appends an access to the linearization, and unlinks its nodes.
+   *
+   * The completion node must be unlinked first. An unlinked node keeps its `next` pointer, and `linearizeWhere`
+   * continues at `invocationNode.next`. In the opposite order, that pointer could still lead to the unlinked completion
+   * node.
    */
   #linearize(pending: UnlinearizedAccess): void {
     if (pending.access.mustLinearize) pending.completionNode.remove();

@@ -1,20 +1,20 @@
 /**
  * Converts the operations on one key to register accesses, the input of the linearizability search. An access may read
- * one value and write another. It is optional if it may not have taken effect.
+ * one value and write another. It is optional if it might not have taken effect. CAS stands for compare-and-swap.
  *
- *   operation                | reads | writes |
- *   put v                    | –     | v      | optional if its outcome is unknown
- *   get -> v                 | v     | –      |
- *   swap e for n, swapped    | e     | n      |
- *   swap e for n, unknown    | e     | n      | optional: a swap that fails or never runs changes nothing
- *   swap, not swapped, has v | v     | –      |
+ *   operation                    | reads | writes |
+ *   put v                        | –     | v      | optional if its outcome is unknown
+ *   get that returned v          | v     | –      |
+ *   CAS from e to n, succeeded   | e     | n      |
+ *   CAS from e to n, unknown     | e     | n      | optional: a CAS that fails or never runs changes nothing
+ *   CAS that found v, and failed | v     | –      |
  *
  * Optional accesses whose written value is never read are left out. They cannot change the verdict.
  */
 import { assert } from "../../base/assert.ts";
 import { completedAt, describeOperation, type HistoryOperation, type Value } from "./history.ts";
 
-/** A value that some access reads or writes. The search updates the counts as it linearizes accesses. */
+/** A value that a `RegisterAccess` reads or writes. The search updates the counts as it linearizes accesses. */
 export interface RegisterValue {
   readonly id: number;
   readonly value: Value;
@@ -28,7 +28,7 @@ export interface RegisterValue {
 
 export interface RegisterAccess {
   readonly operation: HistoryOperation;
-  /** The value that the register must have just before; null: any value. */
+  /** The value that the register must hold when this access takes effect; null if any value will do. */
   readonly valueRead: RegisterValue | null;
   /** The value that the access writes; null if it only reads. Every access reads, writes, or does both. */
   readonly valueWritten: RegisterValue | null;
@@ -43,7 +43,7 @@ export interface RegisterAccess {
 export interface Register {
   /** The accesses, sorted by start time. */
   readonly accesses: readonly RegisterAccess[];
-  /** The value at the start: the key is missing. */
+  /** The register's value before the first access. It represents a key that does not exist. */
   readonly initialValue: RegisterValue;
 }
 

@@ -65,7 +65,7 @@ export function evaluate(state: ModelState, operation: KvOperation): ModelOutcom
 }
 
 /**
- * Returns whether two operations in one transaction branch may change the same key, which etcd refuses. Deleting a key
+ * Returns whether two operations in one transaction branch could change the same key, which etcd refuses. Deleting a key
  * twice is allowed.
  */
 export function changesKeyTwice(operation: KvOperation): boolean {
@@ -150,7 +150,7 @@ class OperationEvaluator {
     }
   }
 
-  /** Evaluates a comparison against the state before the transaction, even if it belongs to a nested transaction. */
+  /** Evaluates a comparison. All comparisons, including nested ones, see the state before the outermost transaction. */
   #evaluateComparison({ range, field, relation, operand: given }: TxnComparison): boolean {
     const operand = typeof given === "object" ? byteStringOf(given) : given;
     const pairs = this.#stateBefore.history.rangeAt(range, this.#stateBefore.revision);
@@ -224,7 +224,8 @@ function filteredAndSorted(all: readonly KeyValue[], operation: RangeOperation):
   const { limit, order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } =
     operation;
   const hasBounds = minModRevision + maxModRevision + minCreateRevision + maxCreateRevision > 0;
-  // Without a sort order or revision filters, etcd reads only `limit` + 1 keys, and sorts only those.
+  // If the order is "none" and there are no revision filters, etcd reads only the first `limit` + 1 keys. It still
+  // sorts by `sortBy`, in ascending order, but only among the keys that it has read.
   const read = order === "none" && !hasBounds && limit > 0 ? all.slice(0, limit + 1) : all;
   const direction = order === "descending" ? -1 : 1;
   return read

@@ -4,7 +4,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 
-/** etcd's KeyValue. A deletion has the version 0, and only a key and a `modRevision`. */
+/** etcd's KeyValue. In a deletion, `version` is 0, and only `key` and `modRevision` are meaningful. */
 export interface KeyValue {
   readonly key: ByteString;
   readonly value: ByteString;

@@ -1,7 +1,7 @@
 /**
  * A reference model that applies the committed log by etcd's rules. Everything that servers store or answer is compared
- * with it. This folder imports only types from the engine, because the comparison could not reveal a bug in shared
- * code.
+ * with it. If the model shared code with the engine, a bug in that code would affect both alike and go unnoticed. This
+ * folder therefore imports only types from the engine.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command, KeyValueToPut } from "../../engine/kv/commands/command.ts";

@@ -32,7 +32,7 @@ export class ClusterRecorder extends PlaybackRecorder {
     this.recordStateChanges();
   }
 
-  /** Records the servers, the links, and the messages that were sent since the last call. */
+  /** Records the current state of the servers and links. Also records the messages that were sent since the last call. */
   recordStateChanges(): void {
     const { cluster } = this;
     for (const server of cluster.runningServers) {

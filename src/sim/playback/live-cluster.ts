@@ -13,7 +13,7 @@ const SERVER_COUNT = 5;
 /** This tick length gives the election timeouts of the Raft paper, 150 to 300 ms. */
 const TICK_MS = 15;
 const HEARTBEAT_TICKS = 5;
-/** How far the user can rewind: five minutes at normal speed. */
+/** How far the user can rewind, in virtual time. Playback is in slow motion, so this lasts five real minutes at 1× speed. */
 const REWIND_WINDOW_MS = 12_000;
 
 /** The playground's interactive cluster: five Raft cores in virtual time, with the same safety checks as scenarios. */

@@ -72,7 +72,7 @@ export class PlaybackRecorder {
     if (stops.at(-1) !== end) stops.push(end);
   }
 
-  /** Discards what is only needed to show times before `start`. */
+  /** Trims the recording so that it begins at `start`. Keeps the earlier records that are needed to show the state at `start`. */
   discardBefore(start: number): void {
     const { recording } = this;
     recording.start = start;
@@ -95,8 +95,8 @@ export class PlaybackRecorder {
   }
 
   /**
-   * Records the log entries that are new since the server's last recorded state. Returns the position of its last entry
-   * in `recording.entries`.
+   * Records the log entries that are new since the server's last recorded state. Returns an index into
+   * `recording.entries`, which points to the last entry of the server's log.
    */
   #recordNewLogEntries(
     { id, baseIndex, lastIndex }: StateWithoutLog,

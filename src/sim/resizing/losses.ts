@@ -71,8 +71,8 @@ export async function loseMajority(installation: StatefulSetInstallation): Promi
   await site.sleep(FSYNC_WAIT_MS);
   if (installation.decideAndRecordFault("orderOutdated", 0.3))
     await issueOutdatedRecoveryOrder(installation, lost);
-  // Sometimes one lost pod never starts, as if its Kubernetes node were gone. The `recover=…` setting must then name
-  // that pod.
+  // Sometimes one lost pod never starts, as if its Kubernetes node were gone. The recovery would wait for that pod's
+  // answer, so the recovery order (`recover=…`) must list the pod as lost.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
   for (const pod of stuck) pod.isStartBlocked = true;
   await loseVolumes(installation, lost, kept);

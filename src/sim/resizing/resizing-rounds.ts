@@ -1,7 +1,8 @@
 /**
- * A resizing run tests --auto-join, in a StatefulSet or without Kubernetes. Each round has one event, and perhaps a
- * concurrent fault. It checks that:
- * - at most one cluster accepts writes, and only an operator's recovery order loses any (service-clients.ts)
+ * A resizing run tests --auto-join, in a StatefulSet or without Kubernetes. Each round performs one of
+ * `RESIZING_ACTIONS`, such as deleting a volume, and sometimes injects a fault at the same time. The run checks that:
+ * - at most one cluster accepts writes, and writes are lost only through an operator's recovery order
+ *   (service-clients.ts)
  * - no pod is in a crash loop (stateful-set.ts)
  * - the desired size is reached, and no member is removed needlessly (installation.ts)
  */
@@ -65,8 +66,9 @@ const RESIZING_ACTIONS: Readonly<
   },
 
   async recordDeleted({ site, statefulSet: { platform } }) {
-    // Delete the cluster's record in Kubernetes only if no recovery was ever requested. After such a request the record
-    // cannot be recreated, because it has the only list of replaced clusters and stale recovery requests.
+    // The members normally recreate the cluster's record in Kubernetes if it is deleted. But only the record says which
+    // clusters were replaced, and which recovery orders are no longer valid. The members cannot restore that
+    // information, so delete the record only if the operator has never given a recovery order.
     if (platform.recoveryOrder === "") platform.clusterRecord = null;
     await site.requireEventually("the record exists again", () => platform.clusterRecord !== null);
   },

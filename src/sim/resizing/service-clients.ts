@@ -1,4 +1,7 @@
-/** Clients that call any pod, ready or not. They do not filter responses by cluster id, so they notice a second cluster. */
+/**
+ * Clients that call any pod, ready or not. They accept responses with any cluster id, so they can detect a split brain,
+ * in which two clusters acknowledge writes.
+ */
 import { check } from "../checks/violation.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { valueOfWrite } from "../lifecycle/ledger.ts";

@@ -49,7 +49,7 @@ export async function loseMajorityWithoutPlatform(installation: StatefulSetInsta
 
 /**
  * Restarts members with the --replace-cluster value that their logs suggest. Some members get the flag late or never.
- * Once a write succeeds, it resolves to the flag's value.
+ * Waits until a write succeeds, and resolves to the flag's value.
  */
 async function restartWithReplaceClusterFlag(
   installation: StatefulSetInstallation,

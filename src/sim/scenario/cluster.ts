@@ -208,8 +208,8 @@ export class ManualCluster {
 
   /**
    * Gives a crashed server an empty disk, and returns the log position that it must reach before it votes again. The
-   * new disk gets the other members' configuration. They must all have the same one, so that no leader can roll it
-   * back.
+   * new disk gets the other members' configuration. Throws if their configurations differ, because a future leader
+   * could then roll back the configuration that was copied.
    */
   replaceDisk(id: MemberId): LogPosition | null {
     assert(this.#crashedIds.has(id), `server ${id} is up`);
@@ -223,7 +223,7 @@ export class ManualCluster {
   }
 
   /**
-   * Returns a configuration that includes server `id`, and that all of its other members currently use. Returns null if
+   * Returns a configuration that lists server `id`, and that every other listed server currently uses. Returns null if
    * there is none.
    */
   configurationAgreedByOthers(id: MemberId): Configuration | null {

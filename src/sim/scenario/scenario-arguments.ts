@@ -78,7 +78,7 @@ export function parseLogPosition(text: string): readonly [LogIndex, Term] {
   return [parseScenarioNumber(index ?? ""), parseScenarioNumber(term ?? "")];
 }
 
-/** Parses `0->1`, `0->1,2`, `*->1` or `0->1:2`. */
+/** Parses FROM->TO, such as `0->1`, `0->1,2` or `*->1`. `0->1:2` selects only the second message in flight from 0 to 1. */
 export function parseLinkSelector(text: string): LinkSelector {
   const [, from, to, nth] =
     /^([\d,]+|\*)->([\d,]+|\*)(?::(\d+))?$/.exec(text) ?? fail(`"${text}" is not a link`);

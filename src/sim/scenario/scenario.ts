@@ -1,8 +1,8 @@
 /**
  * Scenarios are scripts that drive a few consensus cores and show what happens. Each file in tests/scenarios/ is a test.
  *
- *     # A server with a majority of the votes leads.           a sentence: the name of the test
- *     # Covers: E1; Raft §5.2, figure 2                        rules of src/RULES.md, and sources
+ *     # A server with a majority of the votes leads.           the name of the test
+ *     # Covers: E1; Raft §5.2, figure 2                        the tested rules (src/RULES.md) and literature
  *                                                              then comments, commands and their output
  *     cluster 3
  *     elect 0
@@ -21,8 +21,9 @@
  *     1:x            an entry of term 1 with the command x; a no-op is `1:-`
  *     3(2)           the position of an entry: index 3, term 2
  *     {0,1,(2)}      a configuration, with non-voters in parentheses; only shown when it is not the initial one
- *     |  ?  ~        in a table of logs: the end of what the server knows to be committed; an entry that is not durable
- *                    yet; an entry that was discarded after a snapshot
+ *     |              in a table of logs: the end of what the server knows to be committed
+ *     ?              in a table of logs: an entry that is not durable yet
+ *     ~              in a table of logs: an entry that was discarded after a snapshot
  *
  * ## Commands
  *
@@ -83,7 +84,7 @@ export const SCENARIO_OUTPUT_INDENT = "    ";
 
 export interface Scenario {
   readonly title: string;
-  /** The rules and sources that the scenario tests, from its "# Covers:" line. */
+  /** The rules and the sections of the Raft literature that the "# Covers:" line lists, such as "E1; Raft §5.2". */
   readonly covers: string;
   /** The full text of the scenario file. */
   readonly text: string;

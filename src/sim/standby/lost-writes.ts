@@ -47,8 +47,8 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   if (checker.keysOnlyOnStandby.length === 0) return;
   for (const machine of source.machines) machine.start();
   for (const machine of source.machines) await source.learnClusterIdFrom(machine);
-  // Write a key that is never deleted. Otherwise a compaction could erase every sign that the source has diverged from
-  // the standby.
+  // Write a key that is never deleted, so that the source always has a key that the standby lacks. If all new keys were
+  // deleted again, a compaction could erase every sign that the two clusters have diverged.
   await source.requireEventually("the source has a key", () => workload.putPermanentKey());
   await workload.sendRandomWrites();
   if (random.chance(0.7)) {
@@ -67,8 +67,9 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
 }
 
 /**
- * Compacts the source, to make its loss of writes harder to detect. Compaction removes the revision at which the
- * standby would compare the two clusters. Each compaction also raises the source's log index.
+ * Compacts the source, to hide two signs that it has lost writes. First, compaction removes the revision at which the
+ * agent would compare the two clusters. Second, the agent notices if the source's log index minus its revision has
+ * decreased, and each compaction raises that difference by one.
  */
 async function compactToHideLostWrites({ source, workload }: SourceAndStandby): Promise<void> {
   source.traceOperatorAction("compacts the new history");

@@ -8,8 +8,9 @@ import type { SourceAndStandby } from "./site-pair.ts";
 
 const INJECTED_LAG_REVISIONS = 24;
 /**
- * How long the agent is kept in a crash loop. A faulty agent that forgets its rate limit on restart would request a
- * snapshot every 3 s.
+ * How long the agent is kept in a crash loop. The agent's rate limit on snapshot downloads must survive restarts. An
+ * agent that reset the limit would request a snapshot every 3 s, and so exceed `MAX_SNAPSHOTS_IN_CRASH_LOOP` in this
+ * time.
  */
 const CRASH_LOOP_DURATION_MS = 12_000;
 const MAX_SNAPSHOTS_IN_CRASH_LOOP = 2;

@@ -13,8 +13,8 @@ import type { StandbyChecker } from "./standby-checker.ts";
 const MAX_SNAPSHOT_BURST = 4;
 const MIN_AVERAGE_SNAPSHOT_INTERVAL_MS = 5000;
 /**
- * The check estimates a new watch's backlog as this many bytes for each revision that the watch starts behind the
- * source. The estimate must not exceed the agent's backlog limit.
+ * The assumed size of a revision, for estimating a new watch's backlog. A watch that starts 10 revisions behind the
+ * source has a backlog of 10 times this size. The check fails if the backlog exceeds the agent's limit.
  */
 const MIN_WATCH_BYTES_PER_REVISION = 512;
 const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as const;
@@ -31,7 +31,7 @@ export class SourceTrafficChecker {
    */
   readonly backlogLimitBytesByAgent: WeakMap<object, number> = new WeakMap();
   readonly #source: ClusterSite;
-  /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */
+  /** The latest Watch call of each `raftkv follow` process. Each process has its own clock object, which serves as the key. */
   readonly #lastWatchByProcess = new WeakMap<object, ArrivedCall>();
   /** For each connection, the source member's revision when the connection's first call arrived. */
   readonly #revisionAtFirstCall = new WeakMap<object, number>();

@@ -22,17 +22,20 @@ type ComparedKeyFields = Pick<
 >;
 
 export class StandbyChecker {
-  /** The state machine of each machine's latest process. */
+  /** For each simulated host, the `KvStateMachine` of the member process that was started there last. */
   readonly stateMachines: Map<SimMachine, KvStateMachine> = new Map();
   /** The latest replication progress that the agent has stored in the standby cluster. */
   storedNotes: StandbyNotes | null = null;
   snapshotLoadCount = 0;
-  /** The standby's latest revision. It is no longer updated once a takeover makes the standby writable. */
+  /** The revision up to which the standby has copied the source. Clients' writes after a takeover do not count. */
   standbyRevision = 0;
   isStandbyOpenForWrites = false;
   /** The time at which a takeover made the standby writable, and the TTL of each lease at that time. */
   leasesAtTakeover: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
-  /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
+  /**
+   * Keys that the standby copied before a fault made the source lose data. The standby may have their only copy, so it
+   * must keep them until the operator passes --reload.
+   */
   keysOnlyOnStandby: readonly string[] = [];
   /** Whether the operator has agreed, with --source-is-lost, to lose the writes that the standby has not copied yet. */
   isDataLossAccepted = false;
@@ -47,9 +50,10 @@ export class StandbyChecker {
   /** Each lease that the source has had, with its TTL. */
   readonly #seenSourceLeases = new Set<string>();
   /**
-   * These two maps detect a standby whose users are older than its keys. The first maps each state of the keys to the
-   * lowest auth revision at which the source had that state. The second maps each state of the users to the highest
-   * such auth revision.
+   * These two maps detect a standby that serves new keys with outdated permissions. The first maps each state of the
+   * keys to the lowest auth revision at which the source had those keys. The second maps each state of the users to the
+   * highest auth revision at which the source had those users. For example, keys that first appeared at auth revision 8
+   * must not be served with users that were last valid at 7.
    */
   readonly #minAuthRevisionBySerializedKeys = new Map<string, number>();
   readonly #maxAuthRevisionBySerializedUsers = new Map<string, number>();
@@ -186,7 +190,7 @@ export class StandbyChecker {
 
   /**
    * Checks that the standby does not overstate its replication progress. Once the source is lost, operators and
-   * takeovers must trust the stored progress.
+   * takeovers rely on the stored progress, and have no way to verify it.
    */
   #checkStoredProgress(
     { differentRevision, currentMs, sealedMs }: StandbyNotes,

@@ -149,8 +149,8 @@ export class StandbyFaultRounds {
   }
 
   /**
-   * Overwrites with zeros the first chunk of data that an unfinished --reload has stored on this machine. Returns false
-   * if the chunk is not on disk yet.
+   * Finds the first chunk of data that an unfinished --reload has stored on this machine, and fills it with zeros.
+   * Returns false if the chunk is not on disk yet.
    */
   #tryDamageFirstStagedChunk(machine: SimMachine): boolean {
     const part = machine.isServing && this.#clusters.checker.stateMachines.get(machine)?.store.staged.read(0);

@@ -57,7 +57,10 @@ export class TakeoverScenarios {
     this.#clusters = pair;
   }
 
-  /** Runs the failing takeovers, then the final one, and checks its result. Rejects with Violation. */
+  /**
+   * Runs a random selection of takeovers that are aborted or must fail. Then runs a takeover that must succeed, and
+   * checks its result. Rejects with Violation.
+   */
   async run(): Promise<void> {
     const { workload, checker } = this.#clusters;
     await workload.sendRandomWrites();
@@ -101,7 +104,8 @@ export class TakeoverScenarios {
       await this.#clusters.stopOrKillAgents();
     }
     await this.#retryUntilSuccess("abort", abortTakeoverCommand);
-    // Kill the takeover and abort again, because a takeover that was still planning is not stopped by an abort.
+    // An abort does not stop a takeover that is still planning. So kill the takeover's process, and then abort a second
+    // time.
     this.#takeoverProcess?.kill();
     await source.sleep(500);
     await this.#retryUntilSuccess("abort", abortTakeoverCommand);
@@ -270,9 +274,9 @@ export class TakeoverScenarios {
     await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.isolatedHosts.clear();
-    // If a source member was partitioned away and the operator does not confirm that the source has stopped, the first
-    // takeover attempt refuses to proceed, and a second is needed. Each attempt waits a long time to see whether the
-    // source restarts, so wait for the two attempts with separate timeouts.
+    // Two takeover attempts are needed if a source member was partitioned away (`hidden`) and the operator does not
+    // confirm the stop. The first attempt refuses to proceed. Each attempt waits a long time to see whether the source
+    // restarts, so give each its own timeout.
     const first = this.#takeoverProcess;
     if (hidden !== null && !this.#operatorConfirmsStop)
       await this.#runTakeoverUntil(

@@ -53,7 +53,10 @@ export class SimDisk {
     this.#disk = this.#newEmptyDisk();
   }
 
-  /** Returns a file system for the process `clock`. Its operations have latency, and never complete once the process has died. */
+  /**
+   * Returns a file system for one process, which is passed as `clock`. File operations have latency, and never complete
+   * once the process has died.
+   */
   mount(clock: SimProcess): FileSystem {
     const delayed = <T>(operation: () => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) => {
@@ -181,7 +184,10 @@ export class SimDisk {
     return { kind: "refuse", message: "EIO: fsync failed" };
   };
 
-  /** Runs an fsync of `path`. After an earlier fsync of that path has failed, it succeeds without writing anything. */
+  /**
+   * Runs an fsync of `path`. Once an fsync of a path has failed, all later fsyncs of that path report success but write
+   * nothing. `#pathsWithFailedFsync` explains why.
+   */
   readonly #fsyncWrapper: FsyncWrapper = async (path, sync) => {
     if (!this.#pathsWithFailedFsync.has(path)) await sync();
     if (path === STATE_DIRECTORY) this.#hooks.onStateFileReplaced();
@@ -199,16 +205,17 @@ export class SimDisk {
 }
 
 /**
- * Returns whether recovery may need the whole file. Locks, hints and temporary files are not needed. Value segments are
- * needed only up to the checkpoint, which is checked separately.
+ * Returns whether recovery may need the whole file. Recovery can do without the lock, temporary files, and the
+ * auxiliary files `commit-hint`, `synced-end` and `state-copy`. From a segment, it needs only the part that the
+ * checkpoint refers to. A separate check covers that part.
  */
 function isNeededForRecovery(name: string): boolean {
   return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
 }
 
 /**
- * Appends up to this size complete immediately, and larger ones asynchronously, as in os-file-system.ts. The limit is
- * lower here because simulated values are small.
+ * The size of the largest append that completes immediately. Larger appends are asynchronous, as in os-file-system.ts.
+ * The limit is lower here because simulated values are small.
  */
 const MAX_APPEND_BYTES_WITHOUT_DELAY = 512;
 

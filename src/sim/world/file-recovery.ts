@@ -1,6 +1,7 @@
 /**
- * Runs the production code in server/lifecycle/ to join, rebuild or rejoin a `SimServer`, against the real handlers of
- * the other servers. File operations are instant here; crashes between them are tested in sim/lifecycle/.
+ * Lets a `SimServer` join the cluster, rebuild its files, or rejoin. It runs the production code in server/lifecycle/,
+ * and the other servers answer with their production RPC handlers. File operations are instant here; crashes between
+ * them are tested in sim/lifecycle/.
  */
 import { collectServerHealth } from "../../api/http/member-health.ts";
 import { Members } from "../../api/members.ts";

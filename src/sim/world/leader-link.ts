@@ -21,8 +21,9 @@ type LeaderLinkDependencies = Pick<SimEnvironment, "recordTraceEvent" | "fail"> 
 };
 
 /**
- * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` is true if the leader
- * accepted the request, so that the network may safely deliver a duplicate.
+ * Passes a request to the leader's handler, and calls `reply` with the result. `mayRepeat` says whether the network may
+ * deliver a duplicate of the request. It is false if the leader refused any part of the request, because a duplicate
+ * could make that part take effect after the sender was told of the refusal.
  */
 type DeliverToLeader<R> = (
   forwardHandler: ForwardHandler,

@@ -17,7 +17,10 @@ type UnsyncedChange =
   | { readonly kind: "name"; readonly path: string }
   /** Bytes in a sector of a file changed. */
   | { readonly kind: "sector"; readonly path: string; readonly sector: number }
-  /** The length of a file changed. If a power loss drops this change, appended data survives only up to the first lost sector. */
+  /**
+   * The length of a file changed. If this change survives a power loss, the file has its new length, even if some
+   * sectors are lost. If it does not survive, the file keeps the appended data only up to the first lost sector.
+   */
   | { readonly kind: "length"; readonly path: string };
 
 /** Decides whether an unsynced change survives a power loss. It is called for the changes in a deterministic order. */

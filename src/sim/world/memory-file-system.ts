@@ -6,8 +6,7 @@
  * fail an operation, cause a short write, or kill the process.
  *
  * The disk can fill up. Truncating or removing a file frees its space at once. A write that does not fit is written in
- * part and then fails. Creating a file uses no space, but fails on a full disk. On a copy-on-write disk, truncating
- * fails then too.
+ * part and then fails. Creating a file uses no space, but fails on a full disk. If a full disk is copy-on-write, even truncating a file fails.
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";

@@ -138,7 +138,7 @@ export class SimNetwork {
     return this.#cutLinks.size === 0 || !this.#cutLinks.has(`${from}>${to}`);
   }
 
-  /** Returns the transport of server `from`. It stops working with the server's process. */
+  /** Returns the transport of server `from`. The transport works only as long as `process` is alive. */
   createTransport(from: MemberId, process: SimProcess): Transport {
     let peers: Configuration = [];
     this.idleConnections.onProcessStarted(from);

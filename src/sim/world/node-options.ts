@@ -21,8 +21,8 @@ const TICK_MS = 50;
 const MIN_TWO_STEP_UPGRADE_TIME_US = 5_000_000;
 
 /**
- * The lowest router id that a member uses in the request ids that it assigns. Lower router ids are reserved for
- * simulated frontends.
+ * The lowest `routerId` that a member uses when it assigns retry ids to writes. Lower values are reserved for simulated
+ * frontends.
  */
 const MIN_MEMBER_ROUTER_ID = 2 ** 32;
 
@@ -60,7 +60,8 @@ export function nodeOptions(
   // A slow upgrade goes through an intermediate release, so the cluster version can rise twice.
   const isSlow = upgradeAtUs >= MIN_TWO_STEP_UPGRADE_TIME_US && upgradeAtUs < NEVER_US;
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
-  // In a third of the seeds, the members with the ids 0, 3 and 6 have a longer election timeout.
+  // In some runs, give members 0, 3 and 6 a longer election timeout. `maxInflight === 1` serves only to select a third
+  // of the runs.
   const electionTimeoutMinTicks = maxInflight === 1 && id % 3 === 0 ? 5 : 4;
   return {
     tickMs: TICK_MS,

@@ -62,8 +62,8 @@ export class PeerRequestHandler {
     // core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
     const isKeptOut = isFromLeader && !node.divergenceGuard.isFromVerifiedLeader(request);
-    // The term check does not apply to a stopping member. If a request reveals that the member's files are outdated,
-    // the member exits without adopting the request's term.
+    // Also skip `checkTermAdopted` if the member is stopping. The request itself can cause the stop, by revealing that
+    // the member's files are outdated. In that case the member exits without adopting the request's term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
     if (!isEnding && !isKeptOut) checks.checkTermAdopted(termToAdoptFromRequest(request), after);
     const hasVoted =

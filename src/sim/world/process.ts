@@ -6,8 +6,10 @@ const EVENT_LOOP_TURN_US = 20;
 
 /**
  * The event loop and clock of one simulated server process. A killed process runs nothing, and a paused process
- * (SIGSTOP) queues its work. After a pause, expired timers run before queued messages. A real event loop may use that
- * order too, and it lets an election timeout fire before a waiting heartbeat.
+ * (SIGSTOP) queues its work.
+ *
+ * After a pause, expired timers run before queued messages, as they can in a real event loop. This order is the harder
+ * test for Raft: an election timeout fires even though a heartbeat is waiting in the queue.
  */
 export class SimProcess implements Clock {
   /** Returns the extra virtual time that the current event loop turn takes, to simulate CPU load. */
@@ -55,8 +57,8 @@ export class SimProcess implements Clock {
     let pending: (() => void) | null = action;
     const run = (): void => pending?.();
     this.#timeline.schedule(this.#remainingBlockedUs + (delayMs * 1000) / this.#clockRate, () => {
-      // Return early for a cancelled timer, to save the invariant checks that follow every action. Most timers are
-      // cancelled.
+      // Most timers are cancelled. Return early for them, because even an empty action would trigger the invariant
+      // checks.
       if (pending === null) return;
       this.onTimerFired();
       this.#runOrQueue(run, this.#queuedTimers);

@@ -177,7 +177,7 @@ export class SimServer implements PeerEndpoint {
     return () => pendingClientCalls.delete(client);
   }
 
-  /** Creates the files of a member of a new cluster, as StartRaft does. */
+  /** Creates the files of a member of a new cluster, as the frontend's StartRaft RPC does. */
   createBootstrapFiles(members: Configuration): void {
     createServerStorage(
       this.disk.faultFreeFileSystem,
@@ -358,8 +358,10 @@ export class SimServer implements PeerEndpoint {
   /** Ends the process after a storage failure, as a real server does. After an I/O error, unsynced data may be lost too. */
   #onStorageFailure(error: unknown): void {
     if (error instanceof EarlierIncarnationError) {
-      // A rejoin of this server was committed, but interrupted before it replaced the server's files. The next repair
-      // then rebuilt the old files. The cluster rejects them, because they predate the rejoin.
+      // The cluster rejects this server's files, because they predate its last rejoin. That can happen without a bug:
+      // 1. The cluster commits the server's rejoin.
+      // 2. The server is interrupted before it replaces its damaged files.
+      // 3. The next repair fixes those files instead of rejoining, and the server starts with them.
       this.#trace("ends because its files are retired");
       this.kill();
       this.isDamaged = true;

@@ -26,7 +26,10 @@ const SNAPSHOT_BUDGET_BYTES_PER_MS = 1024;
  * kinds count against the same rate limit. The burst for users is smaller, so that one download remains for keys.
  */
 const MAX_BURST_SNAPSHOTS_BY_PURPOSE = { users: 3, keys: 4 } as const;
-/** The rate-limit cost of a snapshot download is multiplied by this factor for each preceding download that went unused. */
+/**
+ * A snapshot download is wasted if the agent does not finish copying its data to the standby. Each wasted download in a
+ * row multiplies the rate-limit cost of the next download by this factor.
+ */
 const BACKOFF_FACTOR_PER_WASTED_SNAPSHOT = 4;
 const CONNECTIONS_BEFORE_BACKOFF = 3;
 const RECONNECT_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
@@ -43,7 +46,10 @@ export interface EtcdRangeBounds {
 export interface SourceLoadLimits {
   /** The maximum rate at which comparisons read keys from the source. */
   readonly readBytesPerSecond: number;
-  /** The longest rate-limit delay that a single read, snapshot or reconnection can cause. */
+  /**
+   * Each read, snapshot download or reconnection adds to the time that the agent must wait before later ones. This is
+   * the most that a single one can add.
+   */
   readonly maxThrottleDelayMs: number;
   /**
    * If the standby is further behind than this many bytes, it catches up from a snapshot instead of a watch. To serve a
@@ -122,7 +128,7 @@ export class SourceRateLimiter {
     this.#usageTotals.bytes += bytes;
   }
 
-  /** Returns the reads and bytes per second that a comparison may use in this key range. */
+  /** Returns the reads and bytes per second that the agent may use to compare this key range of the source with the standby. */
   allowedReadRates(span: EtcdRangeBounds): { readonly reads: number; readonly bytes: number } {
     const limits = this.sourceRateLimits.filter(({ prefix }) => rangeOverlapsPrefix(span, prefix));
     const shareOf = (rate: "readsPerSecond" | "readBytesPerSecond"): number =>

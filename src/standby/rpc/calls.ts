@@ -30,7 +30,10 @@ export async function countKeysAtRevision(cluster: RpcTarget, revision: Revision
   return Number((await cluster.call(RPCS.range, request, LONG_CALL_TIMEOUT_MS)).count);
 }
 
-/** Resolves to whether authentication is enabled. It tries an empty login, because a failed login adds no entry to etcd's log. */
+/**
+ * Resolves to whether authentication is enabled. It logs in with an empty name and password, and tells from the error.
+ * Unlike AuthStatus, this failed login does not burden etcd with an entry in its Raft log.
+ */
 export async function probeAuthEnabled(source: ClusterLink): Promise<boolean> {
   const answer = await source.callWithoutLoginRetry(RPCS.authenticate, {}).catch((error: unknown) => error);
   if (hasErrorName(answer, "authOff")) return false;

@@ -17,7 +17,8 @@ export const FENCE_INEFFECTIVE_MESSAGE =
 
 /**
  * Returns the member id under which a standby raises its fence alarm. The id differs for each standby, so a second
- * standby can see that the source is already being taken over. For an in-place migration from etcd, `standbyId` is "".
+ * standby can see that the source is already being taken over. `standbyId` is "" if an operator fences etcd without any
+ * standby, in order to migrate it in place.
  */
 export function fenceAlarmMemberId(standbyId: string): bigint {
   return (FENCE_ID_PREFIX << 32n) | BigInt(crc32(standbyId));

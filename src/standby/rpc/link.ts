@@ -21,13 +21,13 @@ import type { Rpc } from "../../net/wire/rpc.ts";
 import type { SourceRateLimiter, EtcdRangeBounds } from "./budget.ts";
 
 export const LINK_CALL_TIMEOUT_MS = 3000;
-/** The timeout for calls that carry data, or count all keys. */
+/** The timeout for slow calls: those that transfer data, and those that count all keys. */
 export const LONG_CALL_TIMEOUT_MS = 30_000;
 export const MAX_LINK_MESSAGE_BYTES = 32 * 1024 * 1024;
 const STREAM_WINDOW_BYTES = 4 * 1024 * 1024;
 const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 
-/** The fixed overhead charged for reading one key from the source, in addition to its size. */
+/** Each key that is read from the source counts against the agent's rate limit with its size plus this overhead. */
 const KEY_READ_OVERHEAD_BYTES = 256;
 /**
  * Matches the gRPC paths of the agent's calls that etcd writes to its Raft log. `#addsLogEntry` handles two exceptions:
@@ -40,7 +40,8 @@ const ERROR_CODE_BY_CLASS: Partial<Record<ErrorClassification["code"], ErrorCode
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
-  // Retry a call that failed on an expired lease, because the agent reads the leases again after it reconnects.
+  // Treat an expired lease as a temporary failure. The agent reconnects and reads the current leases, so its next
+  // attempt no longer uses the expired one.
   leaseExpired: "unavailable",
 };
 
@@ -63,7 +64,7 @@ export interface ClusterLinkOptions {
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
   readonly metrics?: (address: string) => Promise<string>;
-  /** The source's last known cluster id and member addresses, which are tried if `addresses` fail. */
+  /** The source's last known member addresses are tried if `addresses` fail. The member that answers must have `clusterId`. */
   readonly remembered?: { readonly clusterId: string; readonly addresses: readonly string[] };
 }
 

@@ -8,14 +8,17 @@ import type { SourcePosition } from "../../net/wire/wire.ts";
 import { revisionByteLength, type RevisionChanges } from "./changes.ts";
 import { estimateBacklogBytes } from "./position.ts";
 
-/** After a poll reports the source's revision, the watch has this long to get within the backlog limit of it. */
+/**
+ * After a poll finds the source at revision R, the watch has this long to catch up. Beyond this time, the revisions up
+ * to R that it has not delivered must fit in `maxBacklogBytes`.
+ */
 const WATCH_CATCH_UP_TIMEOUT_MS = 1000;
 /**
- * If a timer is late by more than this, assume that the process was suspended. How far its watch has fallen behind is
- * then unknown.
+ * If a timer is late by more than this, assume that the agent's process was suspended. The agent cannot know how far
+ * its watch of the source has fallen behind in that time.
  */
 const MAX_TIMER_LATENESS_MS = 2000;
-/** The moving average of the revision size spans about this many revisions. */
+/** `meanRevisionBytes` is averaged over about this many recent revisions. */
 const MOVING_AVERAGE_WINDOW_REVISIONS = 64;
 
 export class WatchLagMonitor {
@@ -32,8 +35,8 @@ export class WatchLagMonitor {
   }
 
   /**
-   * Polls the source's position to determine which revision the watch must have reached. Ends only when `position` or
-   * `pause` rejects.
+   * Polls the source's revision and database size by calling `position`. From each result, computes the revision that
+   * the watch must reach within `WATCH_CATCH_UP_TIMEOUT_MS`. Ends only when `position` or `pause` rejects.
    */
   async run(position: () => Promise<SourcePosition>, pause: (ms: number) => Promise<void>): Promise<never> {
     for (let former: SourcePosition | null = null; ;) {

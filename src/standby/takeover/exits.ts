@@ -1,6 +1,6 @@
 /**
- * Implements --abort, which lets the source accept writes again, and --source-is-lost, which opens the standby without
- * the source.
+ * Implements two flags of the takeover command. --abort lets the source accept writes again. --source-is-lost makes the
+ * standby writable although the source is gone, and so cannot be fenced or fully copied.
  */
 import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";

@@ -1,4 +1,7 @@
-/** Checks the preconditions of a takeover, and describes it to the operator, before any data changes or the source is fenced. */
+/**
+ * Checks the preconditions of a takeover, and describes it to the operator. Planning changes no keys, and does not
+ * fence the source.
+ */
 import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { raftKvErrorOrRethrow, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
@@ -102,8 +105,9 @@ async function describePlanForReachableSource(
     (await corruptAlarmMemberIds(source)).includes(fence),
     await latestRevision(source),
   ];
-  // If the fence was lifted or the source has changed, mark the standby's copy as incomplete now. The source may be
-  // stopped before the next takeover attempt, which then could not detect the problem.
+  // If the fence was lifted or the source has changed, mark the standby's copy as incomplete now. The operator might
+  // stop the source before the next takeover attempt. That attempt could not ask the source, and would trust the
+  // outdated phase "sealed".
   if (phaseOf(state).name === "sealed") {
     const writer = { state, notes };
     if (!isFenced || (await sourceHasUncopiedChanges({ dependencies, source, writer })))
@@ -121,7 +125,7 @@ async function describePlanForReachableSource(
     throw standbyPreconditionError(
       `${USERS_NOT_COPIED_MESSAGE}. Check those of the source, and then run "raftkv follow run --reload"`,
     );
-  // If the source is already fenced, the standby may be behind: the takeover itself copies the remaining revisions.
+  // If the source is already fenced, there is no need to wait: the takeover itself copies the remaining revisions.
   if (!isFenced) await waitForStandbyRevision(planner, revision);
   const members = await probeSourceMembers(dependencies, source, notes.source.members);
   const lines = [
@@ -155,8 +159,8 @@ async function describePlanForUnreachableSource(
       : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
     throw new RaftKvError(error.code, `${error.message}. ${advice}`);
   }
-  // Refuse the takeover if a majority of the source's members still runs. They could be accepting writes that this
-  // command cannot see.
+  // This command cannot query the source, so it cannot verify the fence. If the fence was lifted and a majority of the
+  // members still runs, other clients could be writing. So refuse the takeover while a majority runs.
   if (
     2 * (await shutdownCheck.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
     members.length

@@ -2,9 +2,9 @@
  * Checks whether the source's members are stopped (rule Y5). A refused connection proves nothing if the address never
  * worked from this machine, so the ports are first probed while the source still runs.
  *
- * Unless the operator confirms the stop, a member counts as stopped only after its ports have been closed for 30 s.
- * That time grows if the member comes back. For example, if a supervisor restarts it after 20 s, it must next stay down
- * for 3 * 20 = 60 s.
+ * Unless the operator confirms the stop, a member counts as stopped only after its ports have been closed for 30 s. If
+ * a member comes back, the required downtime rises to three times as long as the member was down. For example, if a
+ * supervisor restarts it after 20 s, it must next stay down for 60 s.
  */
 import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -15,8 +15,8 @@ import { advertisedMembers, identifyServerAt } from "../members.ts";
 import type { FollowDependencies } from "../dependencies.ts";
 
 /**
- * How long a stopping member may still serve clients. etcd closes its client ports first, renews leases on open streams
- * for about 7 s, and closes its peer port last.
+ * How long a stopping member may still serve its existing connections, including a safety margin. etcd first stops
+ * listening on its client ports, but keeps renewing leases on open streams for about 7 s. It closes its peer port last.
  */
 const SHUTDOWN_DRAIN_MS = 15_000;
 /**
@@ -114,8 +114,8 @@ export class SourceShutdownCheck {
   }
 
   /**
-   * Returns a line for each member that explains when it counts as stopped. Throws RaftKvError if --stopped names an
-   * unknown member.
+   * Explains to the operator when each member counts as stopped, in one line per member. Throws RaftKvError if
+   * --stopped names an unknown member.
    */
   describeWhenMembersCountAsStopped(members: readonly SourceMember[]): readonly string[] {
     const unknown = this.#membersDeclaredStopped.find(

@@ -55,7 +55,10 @@ import {
   probeSourceMembers,
 } from "./stop-check.ts";
 
-/** If the source is unreachable, the takeover first waits this long, so that the agent can report a lifted fence. */
+/**
+ * If the source is unreachable, the takeover first waits this long. The agent may have seen the fence lifted just
+ * before the source stopped, and needs time to record that in the standby.
+ */
 const AGENT_REPORT_WAIT_MS = 1500;
 /**
  * The longest time that a majority of the source's members may run without the takeover verifying the fence. Beyond it
@@ -77,7 +80,7 @@ export class Takeover implements Disposable {
   #hasSeenSourceFenced = false;
   /** Whether the operator has been told to stop the source. */
   #hasRequestedSourceStop = false;
-  /** How long a majority of the source may have been running since this command last verified that the source refuses writes. */
+  /** The time since this command last verified the fence. Only periods in which a majority of the source might have run count. */
   #timeWithFenceUnverifiedMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
@@ -244,8 +247,8 @@ export class Takeover implements Disposable {
     const revision = await session.refreshSourceRevision();
     if (!(await session.waitUntilStandbyHasRevision(revision, STANDBY_CATCH_UP_TIMEOUT_MS)))
       throw standbyBehindError(writer.state.revision, revision);
-    // Copy any last change of users now. A fenced etcd before 3.6 skips permission checks, so changes that are found
-    // after fencing cannot be trusted.
+    // Copy any last change of users before fencing. While etcd before 3.6 is fenced, it skips permission checks, so
+    // anybody could change its users. A change that is found after fencing therefore cannot be trusted.
     if (await hasUncopiedUserChanges(session)) await session.copyUsers("final");
     await writer.saveNotes({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);

@@ -61,7 +61,7 @@ export function ClusterView({ isStatusStale, problems, rights, chartPeriod, ...c
           />
         ))}
       </div>
-      {/* List problems below the cards, so that a new problem does not shift their buttons. Narrow screens list problems first. */}
+      {/* Problems follow the cards, so that a new problem does not shift the cards' buttons. On narrow screens, CSS moves them to the top. */}
       <ProblemList problems={problems.map(explained)} />
       {archives.map((archive) => (
         <p key={archive.name}>

@@ -10,7 +10,7 @@ import { Events } from "./events.tsx";
 import { cssClassForTerm, playbackTimeText } from "./names.ts";
 import { usePlayback } from "./use-playback.ts";
 
-/** Loads and shows the run of `raftkv simulate --seed N --open`. */
+/** Loads and shows the simulation that `raftkv simulate --seed N --open` has recorded. */
 export function SimulationView() {
   const [run, setRun] = useState<SimulationRecording | "loading" | "failed">("loading");
   useEffect(() => {

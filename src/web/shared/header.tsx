@@ -4,7 +4,7 @@ const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground
 
 interface HeaderProps {
   readonly currentPage: keyof typeof LINKS;
-  /** Whether the page is served without a cluster, so that the other pages do not exist. */
+  /** Whether the page is served on its own, without a cluster. If so, the header omits the links to the other pages. */
   readonly isStandalonePage?: boolean;
   /** Content for the right end of the header. */
   readonly children?: ComponentChildren;

@@ -1,4 +1,4 @@
-/** Times that several targeted faults share. */
+/** Durations that are used by more than one targeted fault. */
 
 /** How long a targeted fault lasts, and how long to watch for its effects afterwards. This spans several election timeouts. */
 export const FAULT_DURATION_US = 1_200_000;

@@ -9,12 +9,13 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from 
 import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
 import { HEAVY_LOAD_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
-/** The size of the data in a snapshot, in chunks. */
+/** `leaveFollowerBehind` writes a value as large as this many snapshot chunks, so that a transfer takes several messages. */
 const SNAPSHOT_SIZE_IN_CHUNKS = 10;
 /**
  * The most snapshots that a follower may need to catch up while clients write. More would suggest an endless cycle.
- * One is not always enough: if a transfer begins while the follower is unreachable, the leader discards the log entries
- * after that snapshot, so the follower needs another one.
+ *
+ * One is not always enough, because log compaction does not wait for unreachable followers. If a transfer begins while
+ * the follower is unreachable, the entries after that snapshot can be gone by the time the follower has installed it.
  */
 const MAX_SNAPSHOTS_TO_CATCH_UP = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
@@ -108,7 +109,10 @@ export function truncateFollowerLogTail(healed: HealedCluster): void {
   healed.repairDamagedMembers();
 }
 
-/** Cuts off a follower until the leader has discarded entries that it needs, and reconnects it while clients work. */
+/**
+ * Cuts off a follower until the leader has discarded log entries that the follower lacks. Then reconnects the follower,
+ * which must catch up while clients keep writing.
+ */
 export function leaveFollowerBehind(healed: HealedCluster): void {
   const { clients, cluster } = healed;
   const { settings, network, timeline, checks, random } = cluster;
@@ -140,8 +144,9 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   // Keep the partition until all messages in transit have been dropped.
   healed.runFor(settings.network.latencyMaxUs);
   network.heal();
-  // Slow the clients to the rate at which a follower can store entries one by one, so that it can catch up. Each
-  // operation costs about one entry: half are writes, and each write may trigger a compaction.
+  // Slow the clients down so that the follower can catch up, even if it stores entries one by one. Together, they now
+  // send about one operation in the time that it takes to replicate one entry. An operation adds about one entry on
+  // average: half of the operations are writes, and a write can add two entries (itself and a compaction).
   for (const client of clients) client.resume(clients.length * healed.meanReplicationLatencyUs);
   if (random.chance(FOLLOWER_DISK_FULL_CHANCE)) fillDiskDuringSnapshot(healed, follower);
   const allowedUs = CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
@@ -219,7 +224,10 @@ function fillDiskDuringSnapshot(healed: HealedCluster, follower: SimServer): voi
   healed.runUntil(CONVERGENCE_TIMEOUT_US, () => follower.isReceivingSnapshot);
 }
 
-/** Wipes or damages a follower's files. It must recover, which includes replaying any recent membership changes. */
+/**
+ * Wipes or damages a follower's files, and checks that it recovers. To catch up, it must also replay any recent
+ * membership changes.
+ */
 export function loseFollowersDisk(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null || votersOf(healed.configuration).length < MIN_SERVERS_FOR_REPLACEMENT) return;

@@ -7,9 +7,11 @@ import type { HealedCluster } from "../healed-cluster.ts";
 const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 
 /**
- * Checks that a retried call does not take effect again, even if the servers have evicted its result. Two calls arrive out of
- * order, and are retried after other calls have filled the retry window. They are retried again after a new call has
- * changed their frontend's session. checks/applied-once.ts checks each result.
+ * Checks that a retried call does not take effect again, even if the servers have evicted its result.
+ *
+ * A frontend's calls 2 and 1 arrive in that order. Another frontend's calls evict them from the retry window, and both
+ * are retried. Next, call 3 updates the servers' record of the first frontend's calls (its session), and calls 2 and 1
+ * are retried once more. checks/applied-once.ts checks each result.
  */
 export function retryEvictedCalls(healed: HealedCluster): void {
   const { leader, cluster } = healed;

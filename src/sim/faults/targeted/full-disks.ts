@@ -7,8 +7,8 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster, type ServerWithNode } from 
 import { HEAVY_LOAD_THINK_TIME_US, FAULT_DURATION_US } from "./durations.ts";
 
 /**
- * The number of puts that isolated followers miss. In most seeds the log keeps fewer entries, so the followers then
- * need a snapshot.
+ * The number of puts that isolated followers miss. In most runs, the leader keeps fewer log entries than this after a
+ * snapshot, so the followers need the snapshot to catch up.
  */
 const PUTS_DURING_ISOLATION = 40;
 
@@ -63,7 +63,8 @@ export function fillLeadersDisk(healed: HealedCluster): void {
 
 /**
  * Fills the leader's disk after a snapshot is written, but before the state file refers to the snapshot. The leader
- * must still send that snapshot to lagging followers, because the next leader needs those followers for a quorum.
+ * must still send that snapshot to lagging followers. Its own disk can store no more entries, so a successor has no
+ * quorum for writes until those followers have caught up.
  */
 export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   const { leader, cluster } = healed;

@@ -62,8 +62,9 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.runFor(FAULT_DURATION_US);
   }
-  // A majority of the voters must still have their emergency reserve of disk space. Remove the disk size limit of all
-  // other servers, because a simulated server cannot free space by discarding its files.
+  // A majority of the voters must still have their emergency reserve of disk space. The other servers may be stuck on a
+  // full disk. A real member would discard its files and fetch a snapshot (rule I9). A simulated server cannot do that,
+  // so remove its disk size limit instead.
   const voters = votersOf(healed.configuration);
   const withFreeSpace = servers.filter(
     ({ id, node }) => voters.includes(id) && node?.status().diskFull === false,
@@ -78,7 +79,8 @@ export function fillDisksWithKeys(healed: HealedCluster): void {
   for (const { disk } of servers) disk.consumeFreedSpace();
 
   const operation = { kind: "delete", range: prefixKeyRange(KEY_PREFIX), wantsFormer: false } as const;
-  // Retry each call: on a copy-on-write file system the disk can be full for a moment, which makes the outcome unknown.
+  // On a copy-on-write file system, the disk can be full for a moment despite the reserve. A call that is in progress
+  // at that moment can end without a definite result, so retry each call.
   const repeat = (what: string, call: () => string | undefined): void => {
     const endUs = cluster.timeline.nowUs + CONVERGENCE_TIMEOUT_US + healed.maxCatchUpUs;
     let outcome = call();

@@ -7,20 +7,23 @@ import { FAULT_DURATION_US } from "./durations.ts";
 
 /**
  * How long the leader is paused. That suffices for an election, and for the next leader to send its entries to the
- * paused server twice. Only the second message marks them as committed.
+ * paused server and then resend them. The resend matters, because only its commit index covers those entries.
  */
 const LEADER_PAUSE_US = 1_800_000;
 /**
- * The clients' pause between operations while the leader is paused. It is short enough that most clients write before
- * the election. It is long enough that the old leader can later catch up without a snapshot.
+ * The clients' pause between operations while the leader is paused. With a much longer pause, few clients would write
+ * before the election. With a much shorter one, they would write so many entries that the old leader would need a
+ * snapshot to catch up.
  */
 const THINK_TIME_DURING_PAUSE_US = 40_000;
 /** The latency of one operation on the slow disk. Persisting a vote takes four operations. */
 const SLOW_DISK_LATENCY_US = 100_000;
 
 /**
- * Reproduces Raft figure 8: two successive leaders are each isolated with an unreplicated entry. With three or four
- * voters, only the first leader can then be elected again, so its entry overwrites one of a later term.
+ * Reproduces Raft figure 8, in which an entry overwrites one of a later term. Leader A is isolated before it can
+ * replicate its last entry. The same happens to its successor B, while A is reconnected. With three or four voters, the
+ * next leader needs A's vote. A has the longest log of the connected servers, so only A can win, and its entry
+ * overwrites B's.
  */
 export function isolateTwoSuccessiveLeaders(healed: HealedCluster): void {
   const picked = healed.pickFollower();

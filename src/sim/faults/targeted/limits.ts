@@ -54,8 +54,8 @@ export function hitQuotaAndRateLimits(healed: HealedCluster): void {
 
   const raced = fillQuotaWithConcurrentPuts(healed);
   if (first?.outcome === "done") {
-    // Retry the first put, whose key has since been deleted. The quota is now full, so a server that checked the quota
-    // before recognising the retry would refuse the put.
+    // Retry the first put. Its key has been deleted, so the retry looks like a put that adds a key to the full quota. A
+    // server that checked the quota before recognising the retry would wrongly refuse it.
     const repeated = healed.runUntilSettled(put(healed, first.value, { routed: RETRIED_CALL_IDS }));
     check(
       "Limits",

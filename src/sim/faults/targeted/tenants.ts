@@ -8,8 +8,8 @@ const WORKLOAD_DURATION_US = 2_500_000;
 const MAX_THINK_TIME_US = 40_000;
 
 /**
- * Runs the tenants (clients with restricted permissions and quotas) against a healthy cluster. Under heavy faults, most
- * of their calls fail before they reach a permission or quota check.
+ * Runs the tenants (clients with restricted permissions and quotas) against a healthy cluster. Running them only during
+ * the random faults would test too little, because most calls would fail before they reach a permission or quota check.
  */
 export function runTenantWorkload(healed: HealedCluster): void {
   if (healed.cluster.settings.tenants === 0) return;

@@ -58,8 +58,9 @@ export async function sendAndCheckRead(
     const { history, leases, compactedRevision } = model;
     if (answer instanceof GrpcError) {
       for (let revision = model.revision; revision >= first; revision--) {
-        // Try each compacted revision that the server may have had during the call. The compacted revision determines
-        // which range of a transaction fails first, and therefore which error is expected.
+        // A compaction may have run during the call, so try every `compactedRevision` that the server could have had.
+        // The expected error depends on it: a transaction returns the error of its first failing read, and a read fails
+        // if its revision has been compacted.
         for (let compacted = compactedRevision; compacted >= compactedBefore; compacted--) {
           yield evaluate({ history, leases, revision, compactedRevision: compacted }, operation);
           if (compacted < Math.min(...flattenTxnOperations(operation).map(requestedRevision))) break;

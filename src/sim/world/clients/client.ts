@@ -43,7 +43,7 @@ export type ClientKind =
    * outcome is unknown.
    */
   | "etcd"
-  /** Calls etcd's API on any member, with request ids that a frontend assigns. */
+  /** Calls etcd's API through a simulated frontend, which adds retry ids to each write. The call can go to any member. */
   | "etcdThroughFrontend";
 
 const MIN_ATTEMPT_TIMEOUT_US = 200_000;
@@ -358,8 +358,9 @@ export class SimClient {
   }
 
   /**
-   * Sometimes redelivers an older, already answered write while `call` is being retried. This simulates a stalled
-   * connection that delivers a request after the request's retry has succeeded.
+   * Simulates a stalled connection that delivers a write long after a retry of that write has succeeded. With the
+   * probability `lateCalls`, sends a duplicate of an already answered write. `call`, which is being retried now, only
+   * determines which older write is duplicated.
    */
   #redeliverOldCall(call: SimClientRequest): void {
     const { network, random } = this.#cluster;

@@ -139,8 +139,8 @@ function checkLockOwnership(
   key: string,
   lease: LeaseId,
 ): string {
-  // As in etcd, the header of a Campaign response has the revision at which the call began. The key may therefore have
-  // won at that revision or at any later one.
+  // As in etcd, the header of a Campaign response has the revision at which the call began, not the revision at which
+  // the caller won. So it suffices that `key` was the oldest key at any revision since then.
   const oldest = lockOwnersBetween(
     client,
     parseResponseHeader(response).revision,
@@ -167,7 +167,10 @@ export async function queryElectionLeader(client: DirectClient): Promise<void> {
   });
 }
 
-/** Checks that an Observe stream reports each leader and value exactly once, unless compaction has removed them. */
+/**
+ * Checks that an Observe stream reports every change of the election's leader, or of the leader's value, exactly once.
+ * The stream may skip changes whose revisions have been compacted.
+ */
 function observeElection(client: DirectClient): void {
   const { cluster } = client;
   const model = referenceModel(client);

@@ -31,8 +31,9 @@ const MAX_CHUNK_DELAY_US = 50_000;
 const CONNECTION_REFUSED_ERROR = new GrpcError(STATUS.unavailable, "connection refused");
 
 /**
- * The certificate that simulated clients present by default. It has the extended key usage "server authentication",
- * which grants all permissions, so changes to users and roles cannot lock these clients out.
+ * The certificate that simulated clients present by default. Its extended key usage is "server authentication", so
+ * members treat the caller as another server, which has all permissions. Changes to users and roles therefore cannot
+ * lock these clients out.
  */
 const SERVER_CERTIFICATE = { keyUsage: ["1.3.6.1.5.5.7.3.1"], toLegacyObject: () => ({ subject: {} }) };
 
@@ -56,8 +57,9 @@ export interface EtcdCallOptions {
   /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
   readonly routed?: RetryIds | null;
   /**
-   * Selects the header that carries the deduplication ids in `routed`. If this field is undefined, the call uses a
-   * frontend's header. Otherwise it uses the SDK's header, which includes `sinceRevision` as well as the ids.
+   * The revision that the client knew before its first attempt at this write. Unless this field is undefined, the call
+   * sends it with the retry ids (`routed`) in the SDK's header. If it is undefined, the call sends the retry ids in a
+   * frontend's header.
    */
   readonly sinceRevision?: number | null;
   /** Called when the server sends a response. Returns the callback to run when the response reaches the client. */
@@ -181,7 +183,7 @@ export class SimEtcdServerCall {
   #sendQueue: { readonly chunks: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
   /** The RangeStream chunks sent so far, which concatenate into one RangeResponse. It is null for all other methods. */
   #rangeStreamDataSoFar: string | null = null;
-  /** The responses in transit, each as the action that the client runs when it arrives. */
+  /** One callback for each response in transit. The callback runs when its response reaches the client. */
   readonly #pendingResponseDeliveries: (() => void)[] = [];
   readonly #pinInvalidationCountAtStart: number;
 

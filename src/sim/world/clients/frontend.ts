@@ -53,8 +53,8 @@ export class SimFrontend {
   }
 
   /**
-   * Looks up the oldest call that was pending at the frontend when `call` was first sent. Returns that older call if it
-   * has since been answered, or else null.
+   * The retry ids of `call` name the frontend's oldest unanswered call, as of the time when `call` was first sent.
+   * Returns the named call if it has been answered by now, and null if not.
    */
   oldestPendingCallIfNowAnswered(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;

@@ -34,9 +34,11 @@ interface WatchStateOnStream {
 }
 
 /**
- * The watch ids that the client chooses begin above this number. The server assigns the ids of a stream's first two
- * watches, 0 and 1. Later requests may be reordered in transit, so the client could not predict their ids, and chooses
- * them itself.
+ * The watch ids that the client chooses begin above this number.
+ *
+ * The client needs to know each watch's id in advance, but the server assigns ids in order of arrival, and the
+ * simulated network can reorder requests. So the client leaves only two ids to the server: 0 for the watch that opens
+ * the stream, and 1 for the second watch. It chooses all other ids itself.
  */
 const EXPLICIT_WATCH_ID_BASE = 100;
 

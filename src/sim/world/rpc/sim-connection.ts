@@ -249,8 +249,8 @@ export class SimConnection implements ClientConnection {
   }
 
   /**
-   * Returns whether a message can be delivered now. The first dropped message starts the keepalive timeout that closes
-   * the connection.
+   * Returns whether a message can be delivered now. Once one message is dropped, all later ones are dropped too, and
+   * the connection closes after the keepalive timeout.
    */
   #decideWhetherToDeliver(): boolean {
     if (this.#hasDroppedMessage) return false;

@@ -87,8 +87,8 @@ function simulatedSystem(
       totalBytes: DISK_TO_LOG_FILE_SIZE_RATIO * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // A member with a full disk discards its files and fetches a snapshot only if that frees enough space. To make that
-    // possible, `directoryBytes` below reports 1 GiB instead of the real few kB.
+    // The next measurements are constants. `directoryBytes` reports 1 GiB instead of the real few kB, so that a member
+    // with a full disk concludes that discarding its files would free enough space for a snapshot.
     residentBytes: () => 0,
     anonymousMemoryBytes: () => 0,
     directoryBytes: async () => GIB,

@@ -1,4 +1,7 @@
-/** The time range of the charts and the selected minute. Both are kept in the URL, so that a view can be shared. */
+/**
+ * The time range of the charts, and the past minute, if any, whose load the user has chosen to inspect. Both are kept
+ * in the URL, so that a view can be shared.
+ */
 import { MINUTE_MS } from "../../../base/time.ts";
 
 /** The selectable time ranges, with their lengths in seconds. */

@@ -117,8 +117,11 @@ function sum(points: readonly SeriesPoint[], field: keyof SeriesPoint): number {
 }
 
 /**
- * Computes a rate per second as the members' total count divided by their longest sample duration. Summing the members'
- * own rates would count a client twice if it moves between members.
+ * Computes a rate per second as the members' total count divided by their longest sample duration.
+ *
+ * Summing the members' own rates would be wrong if a member's sample covers only part of the interval. Suppose that a
+ * client sends 100 calls/s to member A, which stops halfway, and then to B. A reports 100/s for its half, and B reports
+ * 50/s for the whole interval, which would add up to 150/s.
  */
 function perSecondAggregator(field: keyof SeriesPoint): PointAggregator {
   return (points) => (1000 * sum(points, field)) / Math.max(...points.map(({ durationMs }) => durationMs));

@@ -72,7 +72,7 @@ function toShownEvent(event: JournalEvent, members: EventsReply["members"]): Sho
   };
 }
 
-/** Returns when a member was stopped cleanly; null unless that stop is its latest lifecycle event. */
+/** Returns the time of a member's clean stop, or null if the member's latest lifecycle event is not a clean stop. */
 export function cleanStopTimeMs(
   events: readonly Pick<JournalEvent, "kind" | "member" | "timeMs">[],
   id: number,

@@ -1,4 +1,4 @@
-/** Loads one folder of the key browser, which is the keys and subfolders under a prefix, and keeps it up to date. */
+/** Loads one folder of the key browser, and keeps it up to date. A folder consists of the keys and subfolders under a prefix. */
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";

@@ -24,7 +24,7 @@ export interface StampedVersion extends KeyAtRevision {
 export interface LoadedHistory {
   /** The changes, newest first. */
   readonly changes: readonly StampedVersion[];
-  /** The cursor of the next older page; "" if there is none. */
+  /** The cursor for fetching older changes; "" if there are none. */
   readonly cursor: string;
   readonly compactedRevision: number;
 }

@@ -101,7 +101,7 @@ function FolderEntryList({
   onMaxEntriesChange,
 }: FolderEntryListProps) {
   const { entries, otherEntries } = folder;
-  // With very long names, the server returns fewer entries than `limit`. A higher limit would then not help.
+  // With very long names, the server returns fewer than `maxEntries` entries. Raising `maxEntries` would not show more.
   const canGrow = maxEntries < MAX_PREFIX_CHILD_COUNT && entries.length >= maxEntries;
   return (
     <>
@@ -171,7 +171,7 @@ function Row({ treeProps, entry: { stem, isFolder, size }, parentPrefix, folder 
   );
 }
 
-/** The tree truncates longer key names. The editor shows them in full. */
+/** The tree truncates key names to this length. The editor shows them in full. */
 const MAX_SHOWN_NAME_BYTES = 400;
 
 function bytesIncludingHistory({ bytes, historyBytes }: KeyspaceSize): number {

@@ -9,7 +9,7 @@ export interface KeyAtRevision {
   readonly key: ByteString;
   readonly value: ByteString;
   readonly revision: number;
-  /** 1 for a new key, and 0 for a deleted one. */
+  /** The number of puts since the key was created: 1 for a new key, and 0 for a deleted one. */
   readonly version: number;
   /** The lease id in decimal; "0" if the key has no lease. */
   readonly lease: string;

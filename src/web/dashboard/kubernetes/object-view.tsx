@@ -5,7 +5,10 @@ import { formatObjectFields, parseKubernetesValue } from "./stored-object.ts";
 
 interface ObjectViewProps {
   readonly value: ByteString;
-  /** The other value, if `children` show a diff. `children` are hidden at first if either value is a Kubernetes Secret. */
+  /**
+   * If `children` render a diff, the value that `value` is compared with. The diff is hidden at first if either value
+   * is a Kubernetes Secret.
+   */
   readonly comparedValue?: ByteString;
   /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */
   readonly children: ComponentChildren;

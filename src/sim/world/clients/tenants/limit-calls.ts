@@ -20,8 +20,8 @@ const VALUE_BYTES_PER_PUT = 50;
 /** A rate limiter's token bucket holds this many seconds' worth of tokens, which a burst can use at once. */
 const BURST_ALLOWANCE_SECONDS = 0.2;
 /**
- * The tolerance of the rate limit checks, in seconds' worth of tokens. An earlier call that is still in flight can
- * return its tokens to the bucket, so the limiter may briefly exceed its rate.
+ * The tolerance of the rate limit checks, in seconds' worth of tokens. The limiter refunds a call's tokens if the call
+ * ends up not being served. A refund for an earlier call can thus let later calls briefly exceed the rate.
  */
 const RATE_CHECK_TOLERANCE_SECONDS = 1;
 

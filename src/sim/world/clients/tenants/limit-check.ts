@@ -121,7 +121,7 @@ export class LimitChecker {
 
   /**
    * Returns whether the entry's transaction compares a key that an unchecked Put wrote between index `after` and the
-   * entry. An unchecked Put is one that bypassed the leader's quota check, which only the simulator can do.
+   * entry. An unchecked Put is one that the simulator proposed directly, bypassing the leader's quota check. Real clients cannot do that.
    */
   #dependsOnPutThatBypassedQuota(entry: AppliedCommandWithState, after: LogIndex): boolean {
     const { comparedRanges } = effectOfAllBranches(entry.command);
