@@ -31,7 +31,7 @@ export interface LiveSnapshotKey {
 }
 
 export interface SnapshotKeyReader extends AsyncDisposable {
-  /** The snapshot's metadata. Its store has the leases, but may lack the keys. */
+  /** The snapshot's state, including its leases. The keys may not be loaded into it, so read them with `pages`. */
   readonly snapshotMetadata: SnapshotContent;
   /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
   pages(range: KeyRange): AsyncIterable<Iterable<LiveSnapshotKey>> | Iterable<Iterable<LiveSnapshotKey>>;
@@ -50,8 +50,8 @@ interface ValueLocation {
 const KEYS_READ_CHUNK_BYTES = 64 * 1024;
 
 /**
- * Opens a snapshot file for reading its current keys, which are sorted in a temporary file in `directory`. Rejects like
- * `readBackupFile`.
+ * Opens a snapshot file for reading its current keys. To sort the keys, the reader uses a temporary file in
+ * `directory`. Rejects like `readBackupFile`.
  */
 export async function openSnapshotKeyReader(
   fs: FileSystem,

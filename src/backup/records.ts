@@ -46,7 +46,7 @@ export class LineError extends RaftKvError {
 /** The size limit of one input record. It fits the largest configurable key and value, even if every byte is escaped. */
 export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 
-/** The version of the export format. Version 1 is implicit. Later versions must put a "format" field in the first line. */
+/** An export without a "format" field has version 1. Later versions must put that field in the first line. */
 const EXPORT_FORMAT_VERSION = 1;
 const MAX_ERROR_EXCERPT_CHARS = 60;
 const BYTES_FIELD_SYNTAX_HINT = 'a string or {"base64":"…"}';

@@ -3,7 +3,7 @@ import { collectGarbageIfDue } from "./garbage.ts";
 /** The size of an output chunk, which matches the capacity of a pipe. */
 const CHUNK_LENGTH = 65_536;
 
-/** Lazily generated output, such as lines. A part is generated only after the earlier chunks were consumed. */
+/** Output as a sequence of small strings, such as lines. The strings are generated only as fast as they are consumed. */
 export type TextParts = AsyncIterable<string> | Iterable<string>;
 
 /**

@@ -39,7 +39,10 @@ interface Latin1Buffer extends Buffer {
   latin1Write(text: string, at: number): number;
 }
 
-/** Writes `value` into `target`, which must be large enough. For a key, this is over twice as fast as `Buffer.write`. */
+/**
+ * Writes `value` into `target`, which must be large enough. For short strings, such as keys, this is over twice as fast
+ * as `Buffer.write`.
+ */
 export function writeByteString(value: ByteString, target: Buffer, at: number): void {
   (target as Latin1Buffer).latin1Write(value, at);
 }

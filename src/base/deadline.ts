@@ -1,4 +1,3 @@
-/** How long a client call or a wait may take. */
 
 /** How often `waitUntil` checks its condition. */
 const CONDITION_POLL_INTERVAL_MS = 20;

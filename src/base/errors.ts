@@ -29,8 +29,9 @@ export type ErrorCode =
   | "internal";
 
 /**
- * A failure with an external cause, such as bad input, the disk or the network. Bugs throw AssertionError instead.
- * Normal outcomes, such as a denied vote, are return values.
+ * A failure with an external cause, such as bad input, the disk or the network. Code that detects a bug throws
+ * AssertionError instead. The error code "internal" is for reporting an unexpected error after it was caught. Normal
+ * outcomes, such as a denied vote, are return values.
  *
  * `message` is one line for the user, and says what to do if that is known.
  */

@@ -2,8 +2,10 @@
 const MAX_BYTES_TO_COPY = 1000;
 
 /**
- * Returns `bytes[start..end)`: a copy if it is small, otherwise a view. A view of a small buffer takes four times as long as
- * a copy, because the bytes have to be moved out of the buffer object first.
+ * Returns `bytes[start..end)`: a copy if the range is short, and a view if it is long.
+ *
+ * A short range may come from a small buffer, whose bytes JavaScriptCore stores inline. To create a view, the runtime
+ * must first move those bytes to a separate allocation, which takes four times as long as copying.
  */
 export function sliceOrCopy(bytes: Buffer, start: number, end: number): Buffer {
   if (end - start > MAX_BYTES_TO_COPY) return bytes.subarray(start, end);

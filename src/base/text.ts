@@ -2,7 +2,7 @@
  * Converts keys and values between UTF-8 bytes and JavaScript strings without loss.
  *
  * A JavaScript string may contain a lone surrogate, which valid UTF-8 cannot express and ordinary encoders replace
- * silently. Here it is encoded as the three bytes that follow from its code point ("generalised UTF-8", WTF-8). All other
+ * silently. Here it is encoded in three bytes, as if it were an ordinary character ("generalised UTF-8", WTF-8). All other
  * invalid UTF-8 is refused.
  */
 
@@ -25,7 +25,8 @@ export function encodeWtf8(text: string): Buffer {
 /** Returns whether the bytes are valid WTF-8: UTF-8 that may contain lone surrogates. */
 export function isWtf8(bytes: Uint8Array): boolean {
   if (isUtf8(bytes)) return true;
-  // Validate without decoding. Decoding 1 MB with a lone surrogate takes 490 ms, and this runs before authorization.
+  // Validate without decoding, because decoding 1 MB with a lone surrogate takes 490 ms. This check runs before
+  // authorization, so any client could use that delay to stall the server.
   const copy = new Uint8Array(bytes);
   for (let at = 0; at < bytes.length; at += 1) {
     const surrogate = bytes[at] === 0xed ? surrogateAt(bytes, at) : null;

@@ -8,7 +8,10 @@ import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";
 import type { CodecOptions } from "../net/wire/message-codec.ts";
 
-/** Decodes 64-bit integers as signed decimal strings, because commands print them as JSON, where a number would be rounded. */
+/**
+ * Decodes 64-bit integers as decimal strings, because commands print them as JSON, where a number would be rounded. A
+ * uint64 is read like an int64, so values from 2^63 up come out negative.
+ */
 const CODEC_OPTIONS: CodecOptions = {
   representationByType: {
     int64: "decimal",
@@ -33,7 +36,10 @@ type DecodedMessage<Value> = Value extends bigint
         >;
       };
 
-/** A generated message type as a request: all fields are optional, and 64-bit integers are strings or numbers. */
+/**
+ * Derives a request type from a generated message type: all fields become optional, and 64-bit integers become strings
+ * or numbers.
+ */
 type RequestMessage<Value> = Value extends bigint
   ? string | number
   : Value extends Buffer

@@ -36,8 +36,9 @@ const LEADER_READ_RPC_PATHS = methodPathsWhere(
 );
 
 /**
- * Returns whether the call is retried as a read or as a write when it fails over to another member. Returns null if the
- * call should be sent only once, because it needs no leader or is unsafe to retry.
+ * Returns whether the call is retried as a read or as a write when it fails over to another member. Returns null for
+ * calls that are sent only once: those that are unsafe to retry, and those that any reachable member can answer, even
+ * without a leader.
  */
 function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
@@ -199,7 +200,10 @@ export class FrontendConnection implements Disposable {
     };
   }
 
-  /** Converts a gRPC error to an error with a message for the user. `path` is null if the call is known to have had no effect. */
+  /**
+   * Converts a gRPC error to an error with a message for the user. `path` names the failed method, and is used to tell
+   * whether the call may have changed something. Pass null if it certainly has not.
+   */
   #explainCallError(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#lastDialedAddress;
     const ending = errorStatusOf(error);

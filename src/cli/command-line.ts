@@ -206,8 +206,8 @@ export async function runCommandLine(typed: readonly string[]): Promise<CliResul
 }
 
 /**
- * Returns the flags that precede the command name. Only --json and connection flags may stand there. Returns an empty
- * list if another flag does, or if no command follows.
+ * Returns the flags that precede the command name. Only --json and connection flags are allowed there. Returns an empty
+ * list if any other flag precedes the command, or if there is no command.
  */
 function optionsBeforeCommand(args: readonly string[]): readonly string[] {
   for (let at = 0; at < args.length; at++) {

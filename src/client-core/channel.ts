@@ -30,7 +30,7 @@ export interface Channel {
   readonly client: Grpc.Client;
   /** The bytes received so far, including those of incomplete messages. */
   readonly receivedBytes: number;
-  /** The first error of a TLS socket. It is saved here because grpc-js keeps only its message. */
+  /** The first error of a TLS socket. grpc-js passes on only the error's text, so the Error object is saved here. */
   readonly tlsError: Error | null;
   /**
    * A hint to check the TLS settings. It is set if the server accepted the connection but sent nothing, which is how

@@ -11,8 +11,8 @@ import { sleep } from "./budget.ts";
 import { Endpoint, type DialSettings } from "./endpoint.ts";
 
 /**
- * The timeout of the probe that checks whether a server is alive. It grows after each round in which no address has
- * answered, so that a client on a slow link eventually connects.
+ * The timeout of the probe that checks whether a server is alive. It grows each time that all addresses have been tried
+ * without an answer, so that a client on a slow link eventually connects.
  */
 export const PROBE_TIMEOUT_BACKOFF: Backoff = { firstMs: 1000, maxMs: 16_000 };
 /** Without this pause, thousands of waiting calls would each dial as soon as the previous dial has failed. */

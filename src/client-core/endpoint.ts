@@ -31,7 +31,7 @@ export interface DialSettings {
    * addresses to try first.
    */
   readonly dial: (address: string, round: number) => Channel;
-  /** Returns the metadata of every call. */
+  /** Returns the gRPC metadata to send with each call to `address`. */
   readonly metadataFor: (address: string) => Headers;
   /**
    * Called when the client or the server rejects the other's TLS setup. If this callback is set, such failures are
@@ -41,7 +41,10 @@ export interface DialSettings {
 }
 
 interface InFlightCall {
-  /** When the call was sent; Infinity for a stream. */
+  /**
+   * When the call was sent. A call that waits long for its answer triggers a liveness probe. A stream is meant to stay
+   * open, so it has Infinity here.
+   */
   readonly sentAtMs: number;
   /** Cancels the call when the endpoint is abandoned; null if the call cannot be retried elsewhere, and so must keep waiting. */
   readonly cancel: (() => void) | null;
@@ -57,7 +60,7 @@ export class Endpoint {
   retryScope: string | undefined;
   /** If this endpoint's cluster is a standby that has taken over, the hexadecimal id of its former source cluster. */
   standbySourceClusterId: string | undefined;
-  /** The user that the client's certificate names. */
+  /** The user name that the server has taken from this client's TLS certificate. */
   user = "";
   readonly #dialSettings: DialSettings;
   readonly #channel: Channel;
@@ -180,7 +183,7 @@ export class Endpoint {
     });
   }
 
-  /** Opens a bidirectional stream, which fails when the endpoint is abandoned. */
+  /** Opens a bidirectional stream. Calling `abandon` cancels it. */
   stream<Request, Response>({
     path,
     requestSerialize,

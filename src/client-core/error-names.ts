@@ -26,8 +26,8 @@ const ETCD_ONLY_ERROR_TEXTS = {
 const ERROR_TEXT_PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
-  // Matches any other message that mentions a missing leader. Only etcd's exact message, which maps to "noLeader",
-  // proves that a write had no effect.
+  // etcd's exact "no leader" error is named "noLeader", and guarantees that the write had no effect. Other texts that
+  // contain those words give no such guarantee, so they get a different name.
   ["leaderUnknown", /no leader/],
 ] as const;
 

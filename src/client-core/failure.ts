@@ -22,8 +22,8 @@ export function toAttemptFailure(
 }
 
 /**
- * Returns the failure for a response with an unexpected cluster id. Writes rarely get it, because an endpoint's cluster
- * id is checked before a write is sent. It happens only if a frontend replaces its cluster after that check.
+ * Returns the failure for a response with an unexpected cluster id. An endpoint's cluster id is checked before a write
+ * is sent. So a write fails this way only if the cluster behind a frontend is replaced between the check and the write.
  */
 export function clusterIdMismatchFailure(address: string): AttemptFailure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;

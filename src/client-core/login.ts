@@ -4,8 +4,8 @@ import type { CallCredentialsProvider } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
 /**
- * The minimum time between logins that "permission denied" errors trigger. Each login costs a password hash, and in
- * etcd also a log entry.
+ * A "permission denied" error makes the client log in again, but at most once in this interval. Each login costs a
+ * password hash, and in etcd also a log entry.
  */
 const MIN_LOGIN_INTERVAL_MS = 1000;
 
@@ -45,9 +45,9 @@ export class Login {
   }
 
   /**
-   * Returns credentials that send the user's token. If there is no token, they send the `otherwise` credentials when
-   * authentication is disabled, and nothing when it may be enabled. `otherwise` may have root's privileges, which the
-   * user must not gain.
+   * Returns credentials that send the user's token. Without a token, they use the fallback provider (`otherwise`), but
+   * only if authentication is known to be disabled. The fallback may have root's privileges, which the user must not
+   * gain.
    */
   credentials(otherwise: CallCredentialsProvider): CallCredentialsProvider {
     return (address) => {

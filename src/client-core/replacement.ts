@@ -15,7 +15,7 @@ const ASSUME_REPLACED_AFTER_MS = 5000;
 
 export class ClusterReplacementDetector {
   readonly #addresses: readonly string[];
-  /** The addresses that have ever served the client's current cluster, or an earlier cluster that it replaced. */
+  /** The addresses that have ever answered for the client's own cluster. They are kept when that cluster is replaced. */
   readonly knownMemberAddresses = new Set<string>();
   /** For each address, when it first answered with another cluster's id. Cleared whenever the client's own cluster answers. */
   readonly #firstMismatchMsByAddress = new Map<string, number>();

@@ -47,8 +47,8 @@ export function typedRpc<Service extends keyof Services, Name extends keyof Serv
 }
 
 /**
- * Returns the descriptor of a method. `options` apply only to etcd's messages. The schema is parsed lazily, because
- * members also import this module.
+ * Returns the descriptor of a method. `options` apply only to etcd's messages. The schema is parsed on first use, so
+ * that a member that merely imports this module does not pay for parsing.
  */
 export function rpcByName(service: string, name: string, options: CodecOptions): Rpc<object, object> {
   const isNative = service.startsWith("raft.");

@@ -2,7 +2,8 @@
  * Distinguishes a dead connection from a slow one. On a slow link, the answer to a probe queues behind large messages,
  * so received bytes count as a sign of life. Sent bytes do not: kernels and proxies accept megabytes for a dead peer.
  *
- * Example with a timeout of 1 s: a probe fails after 1 s of silence, but after 3 s while a put of 64 KiB is in flight.
+ * A large request only extends the timeout, by a bounded amount, to leave time for its upload. With a timeout of 1 s, a
+ * probe fails after 3 s of silence while a put of 64 KiB is in flight.
  */
 export const LIVENESS_CHECK_INTERVAL_MS = 500;
 
@@ -15,8 +16,8 @@ const MAX_BYTES_WITHOUT_EXTRA_TIMEOUT = 16 * 1024;
 const IGNORED_BYTES_PER_LIVENESS_CHECK = 256;
 const IGNORED_BYTES_PER_CALL = 32;
 /**
- * The liveness timeout grows by one `#timeoutMs` for each 32 KiB in transit, because a healthy connection can
- * be silent during a large transfer. A server need not reply during an upload, and a lost packet stalls a download.
+ * A healthy connection can be silent during a large transfer: a server need not reply during an upload, and a lost
+ * packet stalls a download. So the liveness timeout doubles with 32 KiB in transit, triples with 64 KiB, and so on.
  */
 const BYTES_PER_TIMEOUT_EXTENSION = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;

@@ -1,13 +1,15 @@
 /**
- * The envelope of an object: a zstd stream, so that the zstd program opens it. Lengths and checksums are in skippable frames, which
- * that program ignores. With a key, the whole stream is an age file (encryption.ts).
+ * The format in which an archive stores each object. It is a valid zstd stream, so an operator can unpack an object
+ * with the standard `zstd` tool. Lengths and checksums are in skippable frames, which the tool ignores. If the archive
+ * has an encryption key, the whole stream is encrypted in the age format (encryption.ts).
  *
  *   head     skippable frame: "RKVO", version (1 byte), the name of the object
  *   block*   skippable frame: stored length, content length, checksum; then a zstd frame with up to 1 MiB of content
  *   end      skippable frame: 0, 0, checksum
  *
- * Numbers have 4 bytes, little-endian. A checksum is the SHA-256 of the previous checksum (at first, of the head), the two lengths and
- * the zstd frame. So a reader checks each block before it passes it on, and notices a block that is missing, moved or from another object.
+ * Numbers have 4 bytes, little-endian. The checksums form a chain that starts from the head: each is the SHA-256 of the
+ * previous checksum, the two lengths and the zstd frame. So a reader can check each block before passing it on, and
+ * notices a block that is missing, moved or from another object.
  */
 import { createHash } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
@@ -33,7 +35,10 @@ const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
 /** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
 const MAX_SYNC_COMPRESSION_BYTES = 64 * 1024;
-/** How many upload sizes are remembered: far more than an agent uploads between two listings. */
+/**
+ * A backup agent detects altered objects by comparing the sizes in a listing of the archive with the sizes that it
+ * uploaded. This limit is far above the number of uploads between two listings.
+ */
 const MAX_REMEMBERED_UPLOAD_SIZES = 10_000;
 
 /**

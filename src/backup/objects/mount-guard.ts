@@ -2,8 +2,8 @@ import { readFile, realpath, stat } from "node:fs/promises";
 import { dirname } from "node:path";
 
 /**
- * Lists mount points, including at least those that contain `path`, which must exist. A mount point is listed once for
- * each volume that is mounted on it.
+ * Lists mount points, including at least those that contain `path`. The path must exist. If two volumes are mounted on
+ * top of each other, their mount point is listed twice.
  */
 export type MountTableReader = (path: string) => Promise<readonly string[]>;
 

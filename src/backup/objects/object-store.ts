@@ -41,7 +41,10 @@ export interface ObjectStore {
    * object cannot be read. Rejects with MissingArchiveKeyError if the object is encrypted and the store has no key.
    */
   hasOtherKeys?(name: string): Promise<boolean>;
-  /** Accepts the currently mounted volume, so that calls stop failing with ArchiveVolumeChangedError. */
+  /**
+   * After another volume is mounted over the archive's directory, calls fail with ArchiveVolumeChangedError. This
+   * method switches to the new volume, so that calls work again.
+   */
   acceptVolume?(): void;
   /** Returns another handle to the same archive. Calling `acceptVolume` on one handle does not affect the others. */
   newHandle?(): ObjectStore;
@@ -50,8 +53,8 @@ export interface ObjectStore {
 }
 
 /**
- * An object was not found. Backup agents merge and delete objects, so this means damage only if a fresh listing still
- * shows the object.
+ * An object was not found. A backup agent may just have merged or deleted it, so list the archive again. The archive is
+ * damaged only if the new listing still contains the object.
  */
 export class MissingObjectError extends RaftKvError {
   constructor(store: ObjectStore, name: string) {

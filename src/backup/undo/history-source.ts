@@ -30,7 +30,7 @@ export interface KeysQuery {
   readonly keysOnly?: boolean;
   /** Whether a member may answer from its local state, which may be stale. */
   readonly serializable?: boolean;
-  /** Called with the revision that was chosen, if `revision` is null. */
+  /** If `revision` is null, the source reads at its newest revision, and reports that revision to this callback. */
   readonly onRevision?: (revision: Revision) => void;
 }
 
@@ -76,8 +76,9 @@ export async function startRevisionForChanges(
   if (since?.kind !== "time") return past.lookUpRevisionTime({ revision: since?.revision ?? 1 });
   const moment = await requireUniqueRevisionAtTime(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
-  // The requested time is before the first revision with a timestamp, as after a restore with --bump-revision. If older
-  // revisions were compacted, some requested changes may be gone.
+  // The requested time is before the first revision that has a timestamp, as can happen after a restore with
+  // --bump-revision. Any older revision could therefore hold a requested change. If some were compacted, report that,
+  // because changes may be missing.
   const oldest = await past.lookUpRevisionTime({ revision: 1 });
   return oldest.outcome === "compacted" ? oldest : moment;
 }

@@ -27,8 +27,8 @@ export class ConcurrentDeletionTracker {
   }
 
   /**
-   * Adds a key that the undo will recreate to the range that is checked for deletions. Call it for all steps before the
-   * first `readNewDeletions`.
+   * If the step recreates a deleted key, widens the range that `readNewDeletions` checks so that it includes the key.
+   * Call this for all steps before the first `readNewDeletions`.
    */
   trackKeyIfRecreatedBy({ key, expectedModRevision }: UndoStep): void {
     if (expectedModRevision !== 0) return;

@@ -89,7 +89,7 @@ export function formatZonedTime(timeMs: number, zone: string): string {
   return time.toString({ timeZone: zone, fractionalSecondDigits: 3 });
 }
 
-/** Returns the milliseconds of "10m ago", "2 hours ago", "-1h30m" or "1h"; NaN for any other text. */
+/** Converts an age such as "10m ago", "2 hours ago", "-1h30m", "1h" or "now" to milliseconds. Returns NaN if it is invalid. */
 function parseAgeMs(text: string): number {
   if (text === "now") return 0;
   const duration = text.replace(/^(now ?)?- ?| ago$/, "");

@@ -106,7 +106,7 @@ export class UndoOperation {
       await undo.#concurrentDeletionTracker.readNewDeletions(oldValueSource);
     await undo.#concurrentDeletionTracker.readNewDeletions(clusterHistory);
     await undo.#forEachTransactionGroup(async (round) => {
-      // With --to, the plan was just computed from the current keys, so the keys need not be read again.
+      // Only `undo REVISION` has to read the current keys here. `undo --to` has just read them to compute its plan.
       const outcomes = await Promise.all(
         round.map((steps) => undo.#decideKeyOutcomes(steps, kind === "revision")),
       );
@@ -158,8 +158,8 @@ export class UndoOperation {
   }
 
   /**
-   * Writes the keys, retrying until each is written or skipped. `isStale` means that some keys may have changed, so
-   * they are read first.
+   * Applies the undo steps, retrying until each is written or skipped. Pass `isStale` if keys may have changed since
+   * the undo was planned. Their current state is then read before the first attempt, and not only before retries.
    */
   async #writeStepsWithRetries(all: readonly UndoStep[], isStale = false): Promise<void> {
     const { etcd, clusterHistory } = this.#context;
@@ -190,8 +190,8 @@ export class UndoOperation {
           return this.appliedTally.add(first, "tooLarge");
         if (hasErrorName(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leaseLivenessCache.delete(lease);
-          // The retry skips the keys whose lease has ended. That is at least one key for each "lease not found" error,
-          // so there are at most as many of these retries as keys.
+          // The retry skips the keys whose lease has ended. Each "lease not found" error therefore removes at least one
+          // key, so n keys need at most n of these retries.
           if ((refusals += 1) <= all.length) continue;
         }
         if (error.code === "unknownOutcome") isDoubtful = this.hasUnknownOutcome = true;

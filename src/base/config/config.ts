@@ -84,7 +84,10 @@ export interface SnapshotSettings {
   readonly bytes: number;
   /** How many entries stay in the log although a snapshot covers them, so that a slow follower can catch up from the log. */
   readonly keepEntries: number;
-  /** Whether an idle server also retains `keepEntries` log entries. True if `keep_entries` is above its default. */
+  /**
+   * Whether an idle server still retains `keepEntries` log entries. By default it may discard its whole log. An
+   * operator who raises `keep_entries` above its default wants a long log, so doing that turns this on.
+   */
   readonly keepsWhenQuiet: boolean;
   /** The limit for sending snapshots, to all followers together. */
   readonly transferBytesPerSecond: number;
@@ -249,7 +252,8 @@ function checkPorts(
       `a port that leaves ${FrontEnd.port} to the frontend: server i has base_port + i`,
     );
   }
-  // No process listens on `base_source_port`, so it is checked for collisions only if config.ini sets it explicitly.
+  // RaftKV never opens `base_source_port`, so a collision with its default value must not fail the configuration. Only
+  // a value that is written in config.ini is validated.
   if (findSetting(iniSettings, "Servers", "base_source_port") === null) return;
   if (serverPorts.has(sourcePort) || sourcePort === FrontEnd.port) {
     refuse("base_source_port", sourcePort, "a port that neither the frontend nor an active server has");

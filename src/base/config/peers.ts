@@ -55,7 +55,7 @@ export function parsePeersOrBareIds(text: string): readonly PeerAddress[] | null
   return ids?.map((id) => ({ id, address: "" })) ?? null;
 }
 
-/** Returns the text that `parsePeers` reads back. */
+/** Formats peers as "id=host:port,id=host:port". The inverse of `parsePeers`. */
 export function formatPeers(peers: readonly PeerAddress[]): string {
   return peers.map(({ id, address }) => `${id}=${address}`).join(",");
 }
@@ -127,7 +127,7 @@ export function ensureSlashInSocketPath(path: string): string {
   return path.includes("/") ? path : `./${path}`;
 }
 
-/** Returns the URL of an address that `formatAddress` has written. */
+/** `address` must be in the format that `formatAddress` returns. */
 export function urlOfAddress(address: string, isTls: boolean): string {
   const scheme = `${address.includes("/") ? "unix" : "http"}${isTls ? "s" : ""}`;
   return `${scheme}://${address.replace(/^(?:\.\/([^/]*)|(.*\/.*)):0$/, "$1$2")}`;

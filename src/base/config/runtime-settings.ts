@@ -6,8 +6,9 @@
 export type BunTuningVariables = Readonly<Record<string, string>>;
 
 /**
- * Shrinks the address space that the runtime reserves: by default 4 GiB for object layouts and 1 GiB for JIT code. A
- * host with `vm.overcommit_memory=2` counts both as used memory. Neither needs to grow with the data.
+ * By default, the runtime reserves 4 GiB of address space for the hidden classes of objects, and 1 GiB for JIT code. A
+ * host with `vm.overcommit_memory=2` counts both as used memory. Much smaller reservations are enough, because storing
+ * more data needs no more hidden classes or code.
  */
 export const SMALL_ADDRESS_SPACE_TUNING: BunTuningVariables = {
   BUN_JSC_structureHeapSizeInKB: "131072",
@@ -22,15 +23,16 @@ export const MEMBER_BUN_TUNING: BunTuningVariables = {
   // Trigger a full garbage collection when the heap has grown by 20%. With the defaults, most of a busy member's memory
   // is garbage.
   //
-  // The runtime allows a growth of (factor - 1) / ratio - factor. The factor is smallHeapGrowthFactor, and the ratio is
-  // minEdenToOldGenerationRatio. On machines with more than 16 GB, the two heapGrowth settings determine the factor
-  // instead.
+  // The runtime computes the allowed heap growth as (factor - 1) / ratio - factor, here (11 - 1) / 0.893 - 11 = 0.2.
+  // The factor is smallHeapGrowthFactor, and the ratio is minEdenToOldGenerationRatio. On machines with more than 16
+  // GB, the two heapGrowth settings determine the factor instead.
   BUN_JSC_smallHeapGrowthFactor: "11",
   BUN_JSC_heapGrowthMaxIncrease: "10",
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
-  // Avoid full garbage collections below a heap size of 16 MB, which fits a member's initial 4 MB and up to 4 MiB of
-  // Raft log. The runtime computes that threshold as largeHeapSize * (1 - minEdenToOldGenerationRatio).
+  // Avoid full garbage collections while the heap is below 16 MB. That leaves room for the 4 MB that a member uses at
+  // startup, plus up to 4 MiB of Raft log. The runtime computes the threshold as largeHeapSize * (1 -
+  // minEdenToOldGenerationRatio).
   BUN_JSC_largeHeapSize: "150000000",
   // By default, a timer triggers a garbage collection every second, which takes a quarter of an idle member's CPU time.
   BUN_GC_TIMER_INTERVAL: "30000",

@@ -17,7 +17,10 @@ export interface TlsConfig {
   readonly clientPortFiles: CertificateFiles | null;
   /** The certificates for the servers' peer ports and for connections to them, or null for plaintext. */
   readonly peerFiles: CertificateFiles | null;
-  /** Whether a frontend requires client certificates. A server that uses these TLS settings always does. */
+  /**
+   * Whether a frontend requires client certificates. Members ignore this field: with these TLS settings, they always
+   * require one.
+   */
   readonly clientAuth: boolean;
   /**
    * Whether TLS is optional. If so, this process accepts plaintext connections. It also dials in plaintext if the other
@@ -58,8 +61,8 @@ export function withCertificatesIn(directory: string, tls: TlsConfig): TlsConfig
 }
 
 /**
- * Returns the TLS files in `directory` for a command-line client. The client certificate is optional, because not every
- * frontend requires one.
+ * Returns the TLS files in `directory` for a command-line client. The client certificate may be missing, because a
+ * frontend without `client_auth` accepts clients that have none.
  */
 export function clientTlsFilesIn(directory: string) {
   const files = certificateFilesIn(directory);

@@ -1,4 +1,4 @@
-/** The kind of token that users get when they log in, which etcd's flag --auth-token selects. */
+/** This file describes the kinds of login tokens. etcd's flag --auth-token selects one of them. */
 export const JWT_SIGNING_ALGORITHMS = [
   "RS256",
   "RS384",

@@ -2,7 +2,7 @@
 import { isIP } from "node:net";
 
 export interface ValueReader<T> {
-  /** Describes the valid values for an error message, where it follows "expected" or "must be". */
+  /** A phrase such as "an integer from 1 to 9". Error messages put it after "expected" or "must be". */
   readonly expected: string;
   /** Parses `text`, or returns null if it is invalid. */
   read(text: string): T | null;

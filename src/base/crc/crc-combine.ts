@@ -1,6 +1,11 @@
 const POLYNOMIAL = 0xedb88320 | 0;
 
-/** Element n is x^(8 * 2^n) modulo the CRC polynomial, with bit 31 as x^0. The table is extended on demand. */
+/**
+ * Multiplying a CRC by element n shifts it past 2^n appended bytes. The table is extended on demand.
+ *
+ * Element n is x^(8 * 2^n) modulo the CRC polynomial. CRC-32 stores polynomials in reversed bit order: x^0 is bit 31,
+ * so x^8 is `1 << 23`.
+ */
 const crcShiftFactors: number[] = [1 << 23];
 
 /** Returns the CRC-32 of two concatenated byte sequences, given the CRC-32 of each and the length of the second. */

@@ -1,9 +1,9 @@
 /**
- * The format of log lines. Programs get one JSON object per line:
+ * Log lines have two formats. The machine-readable format has one JSON object per line, and omits an empty `fields`:
  *
  *   {"time":"2025-01-31T12:00:00.000Z","level":"warn","logger":"server.storage","message":"…","fields":{…}}
  *
- * `fields` is left out when it is empty. At a terminal the same line is short:
+ * The format for terminals is shorter:
  *
  *   12:00:00.000 WARN  server.storage  removed an incomplete record  file=log-1.bin bytes=17
  */

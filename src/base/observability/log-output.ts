@@ -1,8 +1,8 @@
 /**
  * Writes log lines to a file descriptor without blocking, so that a hung log reader cannot stall the server.
  *
- * Lines that cannot be written at once are queued in memory, and dropped if the queue is full. The descriptor cannot be
- * made non-blocking, because other processes share that flag. Instead, poll(2) is called before each write.
+ * Lines that cannot be written at once are queued in memory, and dropped if the queue is full. Setting O_NONBLOCK would
+ * also affect the other processes that share the descriptor. Instead, poll(2) is called before each write.
  */
 import { dlopen } from "bun:ffi";
 import { fstatSync, writeSync } from "node:fs";

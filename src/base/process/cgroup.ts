@@ -23,8 +23,8 @@ function memoryCgroupDirectories(root: string): readonly string[] {
     if (controllers !== "" && !controllers.split(",").includes("memory")) return [];
     const mount = `${root}/sys/fs/cgroup${controllers === "" ? "" : "/memory"}`;
     const names = path.split("/").filter((name) => name !== "");
-    // Include every ancestor, up to the mount point itself. In a container, the mount point may be the container's own
-    // cgroup, even if /proc reports a longer path.
+    // Include every ancestor, up to the mount point itself. In a container, /proc may report a path such as /docker/ID,
+    // although the files of that cgroup are directly in the mount point.
     return Array.from({ length: names.length + 1 }, (_, depth) =>
       [mount, ...names.slice(0, depth)].join("/"),
     );

@@ -21,7 +21,7 @@ export class ZeroCopyMessageWriter extends MessageWriter {
     return this.#bufferedBytes + this.#zeroCopyByteCount;
   }
 
-  /** The bytes in the writer's own buffer. Avoids `super.byteLength`, which compiles to a runtime call. */
+  /** The number of bytes in the writer's own buffer. It equals `super.byteLength`, but access through `super` is slower. */
   get #bufferedBytes(): number {
     return this.buffer.length - this.messageStartOffset;
   }
@@ -42,7 +42,10 @@ export class ZeroCopyMessageWriter extends MessageWriter {
     this.#zeroCopyByteCount += range.length;
   }
 
-  /** Returns a copy of the message. If long fields were referenced, clears the writer so that their buffers can be freed. */
+  /**
+   * Returns a copy of the message. If it has zero-copy fields, `#interleaveZeroCopyFields` also clears the writer, so
+   * that their buffers can be freed.
+   */
   override toBuffer(freeBytes: number): Buffer {
     if (this.#zeroCopyByteCount === 0) return super.toBuffer(freeBytes);
     const chain = this.#interleaveZeroCopyFields(this.buffer, this.messageStartOffset);
@@ -57,7 +60,10 @@ export class ZeroCopyMessageWriter extends MessageWriter {
     return this.#zeroCopyByteCount === 0 ? own : this.#interleaveZeroCopyFields(own, 0);
   }
 
-  /** Assembles the message by inserting the referenced fields between the buffered bytes, which start at `bytes[first]`. */
+  /**
+   * Assembles the message by inserting the zero-copy fields between the buffered bytes, which start at `bytes[first]`.
+   * Clears the writer.
+   */
   #interleaveZeroCopyFields(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;

@@ -2,8 +2,8 @@ import { writeByteString, type ByteRange, type ByteString } from "../byte-string
 import { bytesTag, INT64_SCRATCH_HALVES, integerTag, INT64_SCRATCH } from "./message-cursor.ts";
 
 /**
- * A protobuf field number and its value. A number stands for an int64, a bool or an enum. Use a bigint if the value can
- * reach 2^53. Bytes can hold an encoded nested message.
+ * A protobuf field number and its value. A value of type `number` can be an int64, a bool or an enum. Use a bigint if
+ * the value can reach 2^53. Pass a nested message as its encoded bytes.
  */
 export type Field = readonly [number: number, value: FieldValue];
 

@@ -48,7 +48,7 @@ function nullableBooleanFlag(help: string): Parameter<boolean | null> {
   return { ...booleanFlag(help), read: (text) => (text === null ? null : true) };
 }
 
-/** The flags that only RaftKV has. Unlike etcd's flags, they still apply with --config-file, so they need not be added to it. */
+/** The flags that only RaftKV has. Unlike etcd's flags, they work on the command line even if --config-file is given. */
 export const NON_ETCD_FLAGS = {
   insecure: booleanFlag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": booleanFlag("Not in etcd: accept certificates with SHA-1 or short keys"),

@@ -30,7 +30,7 @@ export interface NamedPeerUrl extends ServerUrl {
   readonly name: string;
   /** The --initial-cluster pattern with {n} that produced this URL. */
   readonly pattern?: string;
-  /** The key by which the initial members are sorted if their names are unknown, as with SRV discovery. */
+  /** The member's "host:port", set if the names are unknown, as with SRV discovery. The initial members are then sorted by it. */
   readonly sortKey?: string;
 }
 
@@ -82,7 +82,7 @@ export function expandMemberPattern(pattern: string, ordinal: number): NamedPeer
   return url && { ...url, pattern };
 }
 
-/** Reads --initial-cluster. A pattern with {n} expands to the members 0 to 2. */
+/** Reads --initial-cluster. A pattern with {n} always stands for three initial members, with n = 0, 1 and 2. */
 export const initialClusterReader: ValueReader<NonEmptyList<NamedPeerUrl>> = {
   expected:
     "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380, or one pattern such as m{n}=http://m{n}.example:2380",

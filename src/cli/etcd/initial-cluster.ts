@@ -66,8 +66,9 @@ export async function manualIntentFromFlags(
 }
 
 /**
- * Clears --bump-revision and --mark-compacted if they were given for --force-new-cluster and not for --restore. Both
- * operations use these two flags, so leaving them set would look like a request to restore.
+ * Returns the flags as the restore code should see them. --restore and --force-new-cluster both use --bump-revision and
+ * --mark-compacted. With only --force-new-cluster, the returned copy omits those two flags, because they would look
+ * like a request to restore.
  */
 function flagsThatApplyToRestore(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
@@ -197,7 +198,10 @@ function warnNotRestored({ restore, "bump-revision": bump }: EtcdFlags, why: str
 
 /**
  * Warns if --wal-dir has an etcd WAL but the data directory has no database. etcd could rebuild its data from the WAL,
- * but RaftKV starts empty. This is not an error, because an earlier conversion also leaves the WAL behind.
+ * but RaftKV starts empty.
+ *
+ * This is not an error, because the WAL may be obsolete. A conversion from etcd does not delete it, so it is still
+ * there if the operator later empties the data directory.
  */
 async function warnOfUnusedWal({ "wal-dir": logDirectory }: EtcdFlags, directory: string): Promise<void> {
   if (logDirectory === null || (await listWalFiles(new OsFileSystem(), logDirectory)).length === 0) return;

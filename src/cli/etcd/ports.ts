@@ -47,8 +47,8 @@ export async function buildPeerPortOptions(flags: EtcdFlags, directory: string):
   if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
     log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
   }
-  // Among several peer ports, the advertised one becomes the main listener, because peers call it while this member is
-  // still bootstrapping or joining.
+  // With several peer ports, one is the main port, and the rest go into `further`. Choose the advertised port as the
+  // main one, because peers already call it while this member is bootstrapping or joining.
   const [advertised = urls[0]] = flags["initial-advertise-peer-urls"] ?? [];
   const { port, isTls } = urls.find((url) => hasSamePortAndScheme(url, advertised)) ?? urls[0];
   const isMain = (url: ServerUrl): boolean => hasSamePortAndScheme(url, { port, isTls });
@@ -114,8 +114,8 @@ async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hos
     throttledConnectionLogger(log, "connection failed"),
   );
   const incoming = loadServerTls(options, verifies);
-  // The certificate's extended key usage is deliberately not checked. openssl omits it by default, and etcd accepts
-  // such certificates.
+  // Check only the keyUsage extension, and deliberately not extendedKeyUsage. openssl omits extendedKeyUsage by
+  // default, and etcd accepts certificates without it.
   const ownCertificate = readCertificate(files.cert);
   const callsWithTls = flags["initial-cluster"]?.some(({ name, isTls }) => isTls && name !== flags.name);
   for (const path of new Set([options.files.cert, files.cert])) {

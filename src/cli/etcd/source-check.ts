@@ -1,7 +1,7 @@
 /**
- * Decides the default for checking that a peer's certificate matches the address that the peer connects from. etcd
- * makes this check. RaftKV 0.1 did not, and its command lines must keep working, even for new clusters. The check is
- * therefore on by default only if the member was converted from etcd. An empty marker file records that conversion.
+ * etcd checks that a peer's certificate matches the address that the peer connects from. RaftKV 0.1 did not, and its
+ * command lines must keep working, even for new clusters. The check is therefore on by default only if the member was
+ * converted from etcd. An empty marker file records that conversion.
  */
 import { join } from "node:path";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -12,8 +12,8 @@ import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 const ADDRESS_CHECK_MARKER_FILE = "verify-peer-addresses";
 
 /**
- * Resolves to whether this member, by default, checks that a peer's certificate matches the address from which the peer
- * connects. Rejects with RaftKvError if the member's files cannot be read.
+ * Resolves to whether a peer's certificate must match its source address when --peer-skip-client-san-verification is
+ * not given. Rejects with RaftKvError if the member's files cannot be read.
  */
 export async function verifiesPeerAddressesByDefault(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();

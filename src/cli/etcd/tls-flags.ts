@@ -24,8 +24,8 @@ interface PortTlsOptions extends TlsOptions {
 const AUTO_TLS_VALIDITY_DAYS = 3650;
 
 /**
- * Maps Go's names for the TLS 1.2 cipher suites to the names in Bun's TLS library. That library does not implement some
- * of the insecure suites.
+ * Maps Go's names for the TLS 1.2 cipher suites to the names in Bun's TLS library. The map includes insecure suites
+ * that the library lacks, so that naming one causes a warning instead of an "unknown suite" error.
  */
 const CIPHER_BY_GO_NAME: ReadonlyMap<string, string> = new Map(
   ["ECDHE_ECDSA", "ECDHE_RSA", "RSA"].flatMap((exchange) => {
@@ -91,7 +91,7 @@ export async function tlsOptions(
   };
 }
 
-/** Returns the given flags that restrict which certificates are accepted, such as --client-crl-file. */
+/** Some flags, such as --client-crl-file, restrict which certificates are accepted. Returns the names of those that are set. */
 export function certificateRestrictionFlags(flags: EtcdFlags, side: TlsFlagPrefix): readonly string[] {
   const names =
     side === ""
@@ -135,7 +135,7 @@ export function tlsProtocolFromFlags(flags: EtcdFlags): TlsProtocolOptions {
 }
 
 /**
- * Translates Go's name of a cipher suite to the TLS library's name, as a list of one. The list is empty for a TLS 1.3
+ * Translates Go's name of a cipher suite to the TLS library's name, and returns `[name]`. Returns `[]` for a TLS 1.3
  * suite, and for a suite that the library does not implement.
  */
 function translateGoCipherSuite(suite: string): readonly string[] {

@@ -44,7 +44,7 @@ function parseLeniently(text: string): unknown {
  */
 function lineOfError(text: string): number | null {
   const lines = text.trimEnd().split("\n");
-  // If the file is JSON, its first lines parse only once their open brackets are closed. So try several endings.
+  // A prefix of a JSON file has unclosed brackets, so it does not parse by itself. Try several ways of closing them.
   const endings = text.trimStart().startsWith("{") ? ["", "}", "}}", "]}", "]}}"] : [""];
   let good = Math.min(lines.length - 1, MAX_ERROR_SEARCH_LINES);
   while (good > 0 && !endings.some((end) => isYaml([...lines.slice(0, good), end].join("\n")))) good -= 1;

@@ -206,8 +206,8 @@ export class KubernetesApi {
   }
 
   /**
-   * Returns an IP address of the API server, which some providers specify by host name. The lookup is not left to
-   * `fetch`, whose resolver could block the threads that also sync the Raft log.
+   * Resolves to an IP address of the API server. Some Kubernetes providers give pods only its host name. `fetch` could
+   * look that name up, but its resolver could block the threads that also sync the Raft log.
    */
   async #resolveApiServerIp(): Promise<string> {
     const { host } = this.#connectionSettings;

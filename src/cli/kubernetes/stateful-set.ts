@@ -13,7 +13,10 @@ import { refusePodFromOtherNamespace } from "./copied-pod.ts";
 import { StuckRolloutDetector } from "./stuck-rollout.ts";
 import { WatchedObjectsCache } from "./watched-reader.ts";
 
-/** Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or in a pod copied from another namespace. */
+/**
+ * Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or if the pod was restored into a namespace
+ * other than the one in which the chart was installed.
+ */
 export function statefulSetPlatform(name: string, access: ApiAccess = inClusterApiAccess()): Platform {
   refusePodFromOtherNamespace();
   const api = new KubernetesApi(access);

@@ -1,8 +1,9 @@
 /**
- * Caches reads of Kubernetes objects, and invalidates the cache with watches.
+ * A cache for a value that is read from Kubernetes objects. Watches on those objects invalidate it.
  *
- * Watches only signal a change. Each value comes from a read, so a watch that lags or repeats events never brings an older state back.
- * The cache is bypassed while a watch is not open, for example because the RBAC Role of release 0.5 does not allow watches.
+ * The content of watch events is never used, so a watch that lags or repeats events cannot bring an older state back.
+ * The cache is bypassed while a watch is not open. For example, the pod may still have the RBAC Role from RaftKV 0.5's
+ * Helm chart, which does not allow watches.
  */
 import type { Backoff } from "../../base/backoff.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";
@@ -10,8 +11,8 @@ import type { KubernetesApi, Resource } from "./api.ts";
 import { RetryPacer } from "./pacing.ts";
 
 /**
- * The backoff after a failed read. It stays below 20 s, because the surplus members keep running for only that long
- * after a scale-down, and the leader must read the new size before they stop.
+ * The backoff after a failed read from the Kubernetes API. After a scale-down, the pods that are being removed run for
+ * only 20 s more. The leader must read the new size within that time, so the backoff stays below it.
  */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
@@ -22,7 +23,7 @@ export class WatchedObjectsCache<T> {
   readonly #readUncached: () => Promise<T>;
   readonly #watches: readonly ObjectWatch[];
   readonly #retryPacer = new RetryPacer(READ_BACKOFF);
-  /** The most recently started read; null if an object may have changed since then. */
+  /** The most recently started read; null if a watched Kubernetes object may have changed since it started. */
   #cachedRead: { readonly value: Promise<T>; readonly atMs: number } | null = null;
   #lastReadError: unknown = null;
 

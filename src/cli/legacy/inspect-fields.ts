@@ -103,8 +103,8 @@ async function legacyFileJson(fs: FileSystem, file: FileInspection, owner: LogOw
   }
   if (isSegmentFile(name)) return common;
   await using backup = content ? await readBackupFile(fs, path).catch(nullIfRaftKvError) : null;
-  // `readBackupFile` fails on a checkpoint, because a checkpoint's values are in separate files. In that case, read the
-  // file as a plain snapshot.
+  // `readBackupFile` fails on a checkpoint, whose values are in separate segment files. Fall back to
+  // `readSnapshotFile`, which does not need the segments.
   const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfRaftKvError) : null);
   return {
     position: null,

@@ -13,7 +13,7 @@ const LEGACY_SIM_SETTINGS_SCHEMA = lazyZodSchema((z) =>
   }),
 );
 
-/** Returns the value of --settings for a value of --swarm. Throws UsageError. */
+/** Converts the JSON of the simulator's legacy flag --swarm to the JSON of its successor, --settings. Throws UsageError. */
 export function convertLegacySimSettings(text: string): string {
   try {
     const { batches, stormUs, clockSkew, strikes, memory, ...same } = LEGACY_SIM_SETTINGS_SCHEMA().parse(

@@ -45,8 +45,11 @@ export function countsAsUnsetVariable(name: string, text: string): boolean {
 }
 
 /**
- * Calls `use` with the flags. If that fails, resets the flags in `names` to their defaults, retries, and warns. Only
- * flags that release 0.1 ignored are reset.
+ * Release 0.1 accepted some flags without using them, so a working command line may have invalid values for them. They
+ * are listed in `flagsIgnoredIfInvalid`.
+ *
+ * Calls `use` with the flags. If that fails, resets the listed flags that are also in `names` to their defaults,
+ * retries, and warns.
  */
 export async function withInvalidFlagsIgnored<T>(
   { flags, flagsIgnoredIfInvalid }: Pick<ParsedEtcdSettings, "flags" | "flagsIgnoredIfInvalid">,

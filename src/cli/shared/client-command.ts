@@ -117,8 +117,8 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
   /** Returns whether the ETCDCTL_* variables apply. By default they do. A command that only reads files must return false. */
   readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonFlagValues) => boolean;
   /**
-   * Advice to append to the error if the login fails with "unavailable". A login needs a quorum, so commands that work
-   * without one use this to explain how to skip the login.
+   * Advice to append to the error if the login fails with "unavailable". A login needs a quorum. A command that itself
+   * needs no quorum uses this text to explain how to skip the login.
    */
   readonly loginUnavailableAdvice?: string;
 }

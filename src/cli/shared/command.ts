@@ -7,7 +7,7 @@ import type { ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError, type CliResult } from "./result.ts";
 import { didYouMeanSuffix } from "./suggestion.ts";
 
-/** An option, or an argument that is recognised by its position. */
+/** A named option or a positional argument. */
 export interface Parameter<T> {
   readonly help: string;
   readonly isHidden?: true;
@@ -39,7 +39,7 @@ interface CommandHelp {
   readonly details?: string;
   /** The placeholder in --help for the arguments after "--", if the command takes any. They are passed on unparsed. */
   readonly rest?: string;
-  /** Command lines without "raftkv". */
+  /** Example command lines, each with the leading word "raftkv" left out. */
   readonly examples?: readonly string[];
 }
 
@@ -68,8 +68,8 @@ export type RawCommandLineOptions = Readonly<Record<string, string>>;
 
 export interface CommonFlagValues {
   /**
-   * The options as the user typed them. If an option has the same name as a positional argument, such as --key and KEY,
-   * the argument hides the option among the parsed values. The option's value is then available only here.
+   * The options as the user typed them. A command may have both an option --key and an argument KEY. The parsed value
+   * `key` then holds the argument, and the option is available only here.
    */
   readonly given: RawCommandLineOptions;
   /** Whether --json was given. Only commands that print while they run need this. */
@@ -168,7 +168,7 @@ export function hidden<T>(parameter: Parameter<T>): Parameter<T> {
   return { ...parameter, isHidden: true };
 }
 
-/** Returns how the command is called, without its options. */
+/** Returns a synopsis such as "raftkv put [OPTIONS] KEY VALUE". `options` is the placeholder text for the options. */
 export function usageLine({ name, arguments: all, rest }: Omit<CliCommand, "run">, options = ""): string {
   const names = Object.entries(all).map(([key, each]) =>
     (each.default === null ? `[${key}]` : key).toUpperCase(),

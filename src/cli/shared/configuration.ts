@@ -31,7 +31,7 @@ interface ProcessConfig {
   readonly dialer: Dialer;
 }
 
-/** Configures the log of a server or a frontend, and reads its settings and certificates. Rejects with RaftKvError. */
+/** Reads the settings and certificates of a server or a frontend, and sets up logging. Rejects with RaftKvError. */
 export async function configureProcess(
   role: ProcessRole,
   options: ConfigAndTlsFlagValues,
@@ -104,8 +104,8 @@ export function checkInsecureExposure(
   portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // A port that accepts only TLS is protected in two cases: it requires client certificates, or --insecure is not set.
-  // In the second case, a frontend requires clients without a certificate to log in.
+  // A TLS-only port is protected if it requires client certificates. If it does not, a frontend still makes clients
+  // without a certificate log in, unless --insecure is set.
   const isClosed =
     portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.allowsInsecureRemoteAccess);
   if (host === undefined || isClosed) return false;

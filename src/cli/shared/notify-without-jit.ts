@@ -1,9 +1,9 @@
 /**
- * Notifies systemd when executable memory is forbidden, as by MemoryDenyWriteExecute=yes. Bun then cannot call the C
- * library, and it has no Unix datagram sockets of its own. A child process is no substitute: without NotifyAccess=all,
- * systemd accepts messages only from the unit's main process.
+ * A fallback for sending notifications to systemd. Bun has no Unix datagram sockets, so they are normally sent through
+ * the C library. But Bun cannot call C if the unit forbids executable memory, as with MemoryDenyWriteExecute=yes. A
+ * child process is no substitute: without NotifyAccess=all, systemd accepts messages only from the unit's main process.
  *
- * This process therefore execs Perl or Python, which connects the socket and execs this program again, all under the
+ * This process therefore execs Perl or Python, which connects to systemd's socket and execs raftkv again, all under the
  * same pid. If neither is installed, systemd-notify sends the messages, which systemd accepts if the service runs as
  * root.
  */
@@ -12,8 +12,8 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
 /**
- * The environment variable that passes the connected socket's file descriptor to the re-executed program. Its value is
- * empty if connecting failed.
+ * The Perl or Python script connects to NOTIFY_SOCKET, and passes the file descriptor to raftkv in this environment
+ * variable. The value is empty if connecting failed.
  */
 const NOTIFY_FD_VARIABLE = "RAFTKV_NOTIFY_FD";
 
@@ -58,7 +58,10 @@ export function fallbackSystemdNotifier(socket: string): SendSystemdNotification
     falseIfThrows(() => Bun.spawnSync(["systemd-notify", "--no-block", text], { env }).success);
 }
 
-/** Re-executes this program through Perl or Python with a connected socket. Returns only if neither works. */
+/**
+ * Execs Perl or Python, which connects to systemd's `socket` because Bun cannot, and which then execs raftkv again.
+ * Returns only if neither interpreter works.
+ */
 function reexecWithNotifySocket(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };
   for (const [name, script] of Object.entries(NOTIFY_SOCKET_SCRIPT_ARGS)) {

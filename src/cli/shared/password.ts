@@ -61,8 +61,8 @@ function hasTerminal(): boolean {
 }
 
 /**
- * Reads a password file, or stdin for "-". A file can be interpreted in several ways, so this resolves to all candidate
- * passwords, the usual one first. A login tries them in order.
+ * Reads a password file, or stdin for "-", and resolves to the passwords that a login should try in order. The first is
+ * the file's first line. Any others are what release 0.5 would have read from the file (see `passwordsToTry`).
  */
 export async function readPasswordsToTry(file: string): Promise<readonly [string, ...string[]]> {
   const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();

@@ -20,8 +20,8 @@ export interface Output {
 export interface FinishedResult {
   readonly kind: "done";
   /**
-   * 0 for success, 1 for a failure or a missing key or other item, and 2 for a usage error. `raftkv lock` instead
-   * returns the exit code of the command that it ran.
+   * 0 for success, 1 for a failure, and 2 for a usage error. Not finding the requested item, such as a key, counts as a
+   * failure. `raftkv lock` instead returns the exit code of the command that it ran.
    */
   readonly exitCode: number;
   readonly output: Output;

@@ -21,7 +21,7 @@ const EXTEND_SYSTEMD_TIMEOUT_EVERY_MS = 5000;
  */
 const EXTEND_TIMEOUT_MESSAGE = "EXTEND_TIMEOUT_USEC=90000000";
 
-/** Returns whether this process may not create executable memory, so that JavaScript is only interpreted. */
+/** Returns whether this process is forbidden to create executable memory. If so, Bun can only interpret JavaScript. */
 export function lacksJit(): boolean {
   if (process.platform !== "linux") return false;
   try {
@@ -34,8 +34,10 @@ export function lacksJit(): boolean {
 
 /**
  * Returns a function that sends messages to systemd's NOTIFY_SOCKET, or null if that variable is not set or the
- * platform is not Linux. Unsets the variable, so that child processes cannot notify systemd. If executable memory is
- * forbidden, this may re-execute the program (see notify-without-jit.ts).
+ * platform is not Linux. Unsets the variable, so that child processes cannot notify systemd.
+ *
+ * Without a JIT, Bun cannot open the socket itself, so this call may re-execute the program (see
+ * notify-without-jit.ts).
  */
 export function takeSystemdNotifierFromEnv(): SendSystemdNotification | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;

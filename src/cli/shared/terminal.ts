@@ -1,4 +1,7 @@
-/** Prints for all commands. Names, keys and errors may contain escape codes, so all text is escaped here. */
+/**
+ * All commands print their output through this file. It escapes all text, because names, keys and errors may contain
+ * terminal control codes.
+ */
 import type { styleText } from "node:util";
 import { joinIntoTextChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";

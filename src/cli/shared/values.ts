@@ -131,7 +131,7 @@ export const clientNameReader: ValueReader<string> = {
   read: (text) => (/^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null),
 };
 
-/** Returns a reader that also accepts each "host:port" as a URL with http or https. */
+/** Wraps `parse` in a reader that also accepts "http://host:port" or "https://host:port" in place of "host:port". */
 function addressReader<T>(expected: string, parse: (text: string) => T | null): AddressReader<T> {
   const url = /(?<=^|[,=])\s*https?:\/\/([^,/]+)\/?(?=,|$)/gi;
   return { expected, isAddress: true, read: (text) => parse(text.replaceAll(url, "$1")) };

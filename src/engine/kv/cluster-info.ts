@@ -154,7 +154,7 @@ export function parseClusterInfoChange(text: string): ClusterInfoChange | null {
   }
 }
 
-/** Validates parsed JSON. Throws TypeError if a nested object is missing. */
+/** Validates parsed JSON. A missing nested object causes a TypeError, which the caller must treat like a result of false. */
 function isValidClusterInfoChange(change: ClusterInfoChange): boolean {
   if (change.kind === "version")
     return Number.isSafeInteger(change.version) && change.version > FIRST_CLUSTER_VERSION;

@@ -4,12 +4,14 @@
  * high enough (rule V1 in src/RULES.md).
  *
  *   1   release 0.1 (08cada9)
- *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
- *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
- *       etcd's default limits
- *   3   release 0.3 (aa9af30c): HashKV matches etcd's, revisions have times and authors, and prefixes and users can have limits
- *   4   release 0.4: members have incarnations, states have a lineage, timestamps can decrease, and the cluster remembers its archives
- *       and can be a standby
+ *   2   release 0.2 (c2b57a4): a log entry says how many keys its transaction may return; members compare their
+ *       states, and the alarm CORRUPT refuses writes; snapshots are checkpoints, and can have a bumped revision;
+ *       leaders save the remaining time of leases; requests can exceed etcd's default limits
+ *   3   release 0.3 (aa9af30c): HashKV matches etcd's; revisions have times and authors; prefixes and users can
+ *       have limits
+ *   4   release 0.4: members have incarnations; the state machine keeps a running checksum of the log (lineage);
+ *       revision timestamps follow a clock that is set back; the cluster remembers its backup archives, and can be
+ *       a standby
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -40,7 +42,10 @@ export const MIN_VERSION_FOR_BATCHED_RENEWALS = 3;
 /** The first version whose Raft configurations record each member's incarnation. */
 export const MIN_VERSION_FOR_INCARNATIONS = 4;
 
-/** The first version in which a state has a lineage (state/lineage.ts), and entries can register archives. */
+/**
+ * The first version in which the state machine keeps a running checksum of the applied log (state/lineage.ts), and a
+ * list of the cluster's backup archives.
+ */
 export const MIN_VERSION_FOR_LINEAGE = 4;
 
 /** The first version in which revision timestamps can go backwards after the clock is set back. */

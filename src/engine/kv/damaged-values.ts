@@ -53,7 +53,7 @@ export class DamagedValueError extends RaftKvError {
     this.intactCopySearchState = search;
   }
 
-  /** Whether a reader should wait for a copy. */
+  /** Whether another member may still send an intact copy of the value. If so, a reader should wait for it. */
   get isRepairStillPossible(): boolean {
     return this.intactCopySearchState === "sought" || this.intactCopySearchState === "overdue";
   }
@@ -85,8 +85,8 @@ export class DamagedValueError extends RaftKvError {
   }
 
   /**
-   * Calls `action` once when the repair state changes, so that a failed read can be retried. Returns a function that
-   * unsubscribes.
+   * Calls `action` at the next change of the repair state, so that a failed read can be retried. Returns a function
+   * that unsubscribes.
    */
   onceRepairStateChanges(action: () => void): () => void {
     this.#repairStateListeners.add(action);

@@ -2,8 +2,8 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { NO_LEASE, type LeaseId } from "./key-version.ts";
 
 /**
- * Revoking a lease deletes its keys. The state machine has no clock, so the leader detects expired leases and revokes
- * them through the log.
+ * A lease and the keys attached to it, which are deleted when it is revoked. It has no expiry time, because the state
+ * machine has no clock. The leader detects expired leases, and revokes them through the log.
  */
 export interface LeaseRecord {
   readonly id: LeaseId;

@@ -52,8 +52,8 @@ export function isSameSubject(left: LimitSubject, right: LimitSubject): boolean 
 }
 
 /**
- * Returns a sorted copy of `limits` in which `subject` has the given limit. A null `limit` removes the subject. The
- * other limit objects keep their identity.
+ * Returns a sorted copy of `limits` in which `subject`, a prefix or a user, has the given limit, or none if `limit` is
+ * null. The copy is shallow, so the other limits can still be compared with `===`.
  */
 export function withLimitSetOrRemoved(
   limits: readonly UsageLimit[],

@@ -5,7 +5,10 @@
  * admission.ts.
  */
 
-/** The maximum size of a transaction's result, if its log entry does not specify `maxResultKeys`. */
+/**
+ * A log entry normally limits its transaction's result to `maxResultKeys` keys. Entries from cluster version 1 lack
+ * that field, and get this limit in bytes instead.
+ */
 export const LEGACY_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
 /**
@@ -34,12 +37,15 @@ export function isClientSession(routerId: number): boolean {
 }
 
 /**
- * When a write is applied, the cached results that its sender has already received are evicted. This caps the evictions
- * per write, so that applying stays fast. The remaining results are evicted when the cache is full.
+ * Applying a write evicts the cached results that its sender has already received. To keep applying fast, one write
+ * evicts at most this many. The rest are evicted when the cache is full.
  */
 export const MAX_RESULT_EVICTIONS_PER_WRITE = 1024;
 
-/** Longer responses are not cached for retries, to bound every server's memory. Lock and election responses fit. */
+/**
+ * Responses above this size are not cached for retries, to bound every server's memory. The responses to lock and
+ * election calls are small enough to be cached.
+ */
 export const MAX_CACHED_RESPONSE_BYTES = 1024;
 
 /** A standby can receive a key that is attached to an unknown lease. It assumes this TTL until its agent fetches the real one. */

@@ -37,8 +37,8 @@ export function* sortedInSteps<T>(
 }
 
 /**
- * Lists of up to this many times `keysPerStep` keys are sorted with the built-in sort. That sort cannot yield, but it
- * is three times as fast as `sortedInSteps`, and takes only a few milliseconds at that size.
+ * The built-in sort is three times as fast as `sortedInSteps`, but it cannot yield. It is used for up to 10 steps'
+ * worth of keys, which it sorts in a few milliseconds.
  */
 const MAX_STEPS_FOR_BUILTIN_SORT = 10;
 

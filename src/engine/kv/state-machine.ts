@@ -72,7 +72,10 @@ export class KvStateMachine {
   /** The entry after `#appliedIndex`, while it is being applied in several steps. */
   #entryInProgress: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
   #damagedValueBlockingApply: DamagedValueError | null = null;
-  /** The user and client address to record for the current entry. Null if neither its time nor its author is recorded. */
+  /**
+   * The user and client address to record in the current entry's stamp. Null if the entry gets no stamp, because it has
+   * no timestamp or the cluster version is too low.
+   */
   #currentEntryAuthor: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
@@ -138,8 +141,8 @@ export class KvStateMachine {
   }
 
   /**
-   * Whether an entry is partly applied. Readers then see the keys as they were before the entry. A lease's set of
-   * attached keys, however, may already lack keys that the entry removes from it.
+   * Whether an entry is partly applied. Readers then see the keys as they were before the entry. Leases are not
+   * isolated in this way: a key that the entry deletes or detaches may already be missing from its lease's `keys`.
    */
   get isApplying(): boolean {
     return this.#entryInProgress !== null;

@@ -38,8 +38,8 @@ export class WorkBudget {
   chargeAndCheckExhausted(keys: number): boolean {
     const before = this.#keysInStep;
     this.#keysInStep += keys;
-    // `keys` can be a small fraction. Reading the clock is comparatively slow, so do it only when the total passes a
-    // whole number.
+    // Work is measured in key reads, so a cheap operation charges a fraction such as 1/8. Reading the clock is
+    // comparatively slow, so do it only when the total passes a whole number.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#keysInStep);
     if (this.#keysInStep < this.keysPerStep && (isWithinKey || !this.#isPastStepDeadline())) return false;
     this.#keysInStep = 0;

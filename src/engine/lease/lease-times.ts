@@ -10,7 +10,10 @@ export interface LeaseDeadline extends DeadlineItem {
   readonly ttlSaveSchedule: TtlSaveSchedule | null;
 }
 
-/** Tracks when the leader next saves a long lease's remaining TTL in the log, and whether a renewal must clear a saved TTL. */
+/**
+ * The leader periodically saves a lease's remaining TTL in the log, if the full TTL is at least
+ * LONG_LEASE_MIN_TTL_SECONDS. This tracks when the next save is due, and whether a renewal must clear a saved TTL.
+ */
 export interface TtlSaveSchedule extends DeadlineItem {
   readonly lease: LeaseRecord;
   /**

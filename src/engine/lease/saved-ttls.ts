@@ -1,7 +1,8 @@
 /**
  * Saves the remaining TTL of long leases in the log, like etcd's lease checkpoints, so that leader changes do not keep
  * them alive forever. A renewal is not logged, but it makes the saved TTL too short. The leader therefore commits an
- * entry that clears the saved TTL before it acknowledges the renewal. It also does so if the save is still in flight.
+ * entry that clears the saved TTL before it acknowledges the renewal. A save that is proposed but not yet committed
+ * must be cleared too.
  *
  * Example: a 600 s lease is saved with 580 s left, then with 560 s. A new leader would resume from 560 s. A renewal
  * first clears that value, so that a new leader starts from 600 s.
@@ -59,8 +60,8 @@ export class LeaseTtlSaver {
   }
 
   /**
-   * Starts a batch of saved TTLs to clear. It is proposed in a microtask, so the term cannot change between the
-   * renewals and the proposal.
+   * Starts collecting renewed leases, so that one log entry can clear all their saved TTLs. The entry is proposed in a
+   * microtask, so it is proposed in the same term in which the leases were renewed.
    */
   #startBatchOfTtlsToClear(): BatchOfTtlsToClear {
     const savedTtls: SavedTtl[] = [];

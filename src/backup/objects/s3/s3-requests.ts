@@ -32,8 +32,8 @@ interface UploadBody {
 }
 
 /**
- * Sends requests to S3, and handles retries and redirects in place of the SDK. The SDK does not retry an interrupted
- * download, and after a redirect it resends an upload stream that is already consumed.
+ * Sends requests to S3. It handles retries and redirects itself, because the AWS SDK has two gaps: the SDK does not
+ * retry an interrupted download, and after a redirect it resends an upload stream that is already consumed.
  */
 export class S3RequestSender {
   readonly #settings: S3Settings;

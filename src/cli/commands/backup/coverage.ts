@@ -13,8 +13,8 @@ import type { ArchivePosition } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
 /**
- * Resolves to a catalogue for each archived cluster history that matches `clusterId`. A null id matches every history.
- * Rejects with RaftKvError if nothing matches.
+ * Resolves to the archived histories that match `clusterId`, or to all if it is null. Rejects with RaftKvError if there
+ * are none.
  */
 export async function readSelectedHistories(
   store: ObjectStore,

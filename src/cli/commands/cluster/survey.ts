@@ -54,8 +54,9 @@ export async function surveyEndpoints({
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
-    // Report the status from the first address that serves the main cluster, and not the healthiest status. If the
-    // first address is partitioned from some members, the healthiest status would hide that partition.
+    // `main` is the answer with the most reachable members, and only decides which cluster to report on. Take that
+    // cluster's status from the first address that serves it. If the process at that address cannot reach some members,
+    // reporting `main` would hide the partition.
     mainCluster: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),

@@ -56,8 +56,9 @@ const COLUMNS: readonly Column[] = [
 const RESERVED_NAME_WIDTH = 26;
 const WIDTH_RESERVED_FOR_TYPICAL_CALL = 18;
 /**
- * In a narrow terminal, numeric columns are dropped to fit a client's most typical call, until this many remain. More
- * are dropped only to fit the name.
+ * Each row shows a name, numeric columns and the client's typical call. In a narrow terminal, numeric columns are
+ * dropped to make room for the name and the call. Once only this many remain, more are dropped only if even the name
+ * does not fit.
  */
 const MIN_COLUMNS_BESIDE_TYPICAL_CALL = 4;
 const MAX_HOST_ROWS = 5;

@@ -1,6 +1,6 @@
 /**
- * `raftkv snapshot restore --to` sends a backup to a member that is waiting for one. A member waits for a backup when
- * the operator has given the order "ID:restore", which replaces a lost cluster with a restored one.
+ * `raftkv snapshot restore --to` sends a backup to a member that is waiting for one. A member waits when the operator
+ * has given the recovery order "ID:restore", which means: replace the lost cluster with that ID by a restored one.
  */
 import { randomUUID } from "node:crypto";
 import { Authenticator } from "../../../auth/identity.ts";
@@ -76,8 +76,8 @@ export function createRemoteRestoreService(source: string, values: RemoteRestore
 }
 
 /**
- * Yields the snapshot to send. If `source` is an archive, the snapshot is built from the archived cluster whose id is
- * `replaced`, unless --from-cluster names another.
+ * Yields the snapshot to send. The parameter `replaced` is the id of the lost cluster. If `source` is an archive, the
+ * snapshot is built from that cluster's history, unless --from-cluster names another cluster.
  */
 async function* readSnapshotChunks(
   source: string,

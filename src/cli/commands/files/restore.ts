@@ -3,13 +3,15 @@
  *
  *   1. Check that the state directory is empty, and lock it against frontends.
  *   2. Write cluster.json with the state "starting". In this state, a frontend acts as if no cluster existed.
- *   3. Create the files of each server: snapshot, log, state file. Save the users and roles, which the frontend needs before
- *      any server runs.
+ *   3. Create the files of each server: snapshot, log, state file. Save the users and roles, which the frontend needs
+ *      before any server runs.
  *   4. Write cluster.json with the state "started".
  *
- * The cluster gets a new id, so that its servers never mix with those of the old cluster. Its members are new, too. Its
- * servers start in the term of the snapshot without a vote, so the first leader has a later term, and no two entries
- * have the same index and term. Retries of writes from before the snapshot are still recognised.
+ * The cluster gets a new id and new members, so that its servers never mix with those of the old cluster. Retries of
+ * writes from before the snapshot are still recognised.
+ *
+ * Each server starts in the snapshot's term, with no vote cast. The first election raises the term, so every new entry
+ * has a higher term than the entries that the snapshot covers.
  */
 import { randomUUID } from "node:crypto";
 import { RaftKvError } from "../../../base/errors.ts";

@@ -107,16 +107,17 @@ async function firstRevisionToShow(
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // --since is in the future, so let `resolvePastPoint` throw its usual error. If the time may only look like the
-  // future because of clock skew, it does not throw, and no changes are shown.
+  // --since is in the future, so let `resolvePastPoint` throw its usual error. There is one exception: the time has
+  // passed on this machine, but the leader's clock is behind. In that case the call succeeds, and no changes are shown.
   await resolvePastPoint(past, since);
   return Infinity;
 }
 
 /**
- * Returns whether a change is recent enough for --since, which is a revision or a time. For a time, the caller passes
- * the last revision before that time as `start`. A change without a timestamp cannot be compared with a time, so it is
- * included.
+ * Returns whether a change is recent enough for --since, which is a revision or a time.
+ *
+ * If --since is a time, `start` must be the last revision before that time. Changes without a timestamp always match a
+ * time, because their age is unknown.
  */
 function matchesSinceOption(
   { revision, stamp }: HistoryChange,

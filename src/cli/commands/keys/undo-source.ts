@@ -28,9 +28,10 @@ export interface RunningClusterLineage extends AppliedLineage {
 }
 
 /**
- * Chooses the archived cluster history from which an undo reads the old values. Only `undo --to` may read the history
- * of another cluster. `undo REVISION` may not, because the same revision number means a different write in each
- * cluster. Throws RaftKvError.
+ * Chooses the archived history from which an undo reads the old values. Throws RaftKvError.
+ *
+ * `undo --to` copies a past state of the keys, so it may read the history of another cluster. `undo REVISION` may not.
+ * It reverts one write of the running cluster, and in another cluster that revision number means a different write.
  */
 export function historyToUndoFrom(
   location: string,
@@ -53,9 +54,10 @@ export function historyToUndoFrom(
     );
   const usable = own.filter((each) => {
     const shared = lastCommonIndex(each, running);
-    // If `shared > 0`, a matching lineage checksum proves that the running cluster continues this archived branch.
-    // Without that proof, accept only the newest branch: the backup agent abandoned the older ones because it could not
-    // confirm that the cluster continued them.
+    // A cluster can have several archived histories, numbered by `branch`. If `shared > 0`, a matching lineage checksum
+    // proves that the running cluster continues this history.
+    // Without that proof, accept only the newest history. The backup agent abandoned the older ones because it could
+    // not confirm that the cluster continued them.
     if (isHistoryOfCluster(each, running))
       return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isPointAtOrBeforeIndex(each, point, shared);
@@ -77,11 +79,13 @@ export function isHistoryOfCluster(
 }
 
 /**
- * Resolves to whether the archive's last revision has the same timestamp in the running cluster. A match shows that the
+ * Resolves to true if the archive's last revision has the same timestamp in the running cluster. That shows that the
  * archive belongs to this cluster, even when there are no lineage checksums to compare.
  *
- * Without a match, the function normally rejects with RaftKvError. It resolves to false instead if the user gave
- * --from-cluster (`isNamed`), and either the undo uses --to or the cluster has compacted that revision.
+ * Without a match, it rejects with RaftKvError. But if the user gave --from-cluster (`isNamed`), it resolves to false
+ * in two cases:
+ * - The command is `undo --to`, which may read another cluster's history.
+ * - The cluster has compacted that revision, so there is nothing to compare.
  */
 export async function verifySameClusterByTimestamp(
   archive: RevisionHistorySource,

@@ -49,7 +49,8 @@ export const watchCommand = clientCommand({
         // If the address is a member and not a frontend, start the watch without waiting for a leader. Members serve
         // watches even when there is no leader.
         const startsLocally = await probeIsMember(address, timeout, dialer);
-        // During an outage, keep waiting for a leader, but fail if no server is reachable.
+        // Called while the watch cannot resume, for example because there is no leader. Keep waiting as long as some
+        // server accepts a connection, and fail if none does.
         const onOutage = async (next: number): Promise<void> => {
           await frontend.connect().catch((cause: RaftKvError) => {
             throw new RaftKvError(cause.code, `${cause.message}; continue with --from ${next}`, { cause });

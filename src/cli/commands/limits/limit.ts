@@ -178,8 +178,9 @@ function parseLimitSubject({
   base64,
   ...rest
 }: LimitTargetFlagValues): LimitSubject {
-  // Refuse a PREFIX combined with a --user that has no password. The operator probably wants to limit that user. But
-  // with a PREFIX, --user names the login, so the limit would apply to all users.
+  // Without a PREFIX, --user names the user to limit. With a PREFIX, it names the user who logs in. An operator who
+  // gives a PREFIX and a --user without a password probably wants to limit only that user. Refuse the command, because
+  // it would limit all users.
   const hasPassword =
     login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
   if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))

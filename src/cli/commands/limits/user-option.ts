@@ -27,9 +27,9 @@ function disambiguateUserFlag({ options }: CliCommand, args: readonly string[]):
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  // --user may appear twice: once for the login, and once for the user to limit. Find the latter. Never choose
-  // "root:PASSWORD", because the password would be stored and logged as part of the limit's name. Choose a plain "root"
-  // only if there is no other candidate.
+  // --user may appear twice: once to log in, and once to name the user to limit. Find the latter. "root:PASSWORD" is
+  // always the login, and so is a plain "root" if there is another candidate.
+  // Refuse a chosen value that has a colon, because a password in it would be stored and logged as the limit's name.
   const names = users.filter(({ flagValue }) => !flagValue.startsWith("root:"));
   const subject = names.findLast(({ flagValue }) => flagValue !== "root") ?? names.at(-1);
   if (subject?.flagValue.includes(":") === true)

@@ -131,7 +131,8 @@ export const userDeleteCommand = clientCommand({
 
 async function readNewPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return (await readPasswordsToTry(file))[0];
-  // The operator may have typed NAME:PASSWORD by mistake, so the prompt hides the part of the name after a colon.
+  // The operator may have typed NAME:PASSWORD, but this command takes the whole text as the name. The prompt says so.
+  // It also hides the text after the colon, in case that was meant to be secret.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "
     : "";

@@ -12,8 +12,8 @@ const CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml";
 const BITNAMI_UID = 1001;
 
 /**
- * Matches variables of the form NAME_FILE, which name a file that holds the value of NAME. ETCD_ROOT_PASSWORD_FILE does
- * not match, because the flag parser reads it as --root-password-file.
+ * Matches variables of the form NAME_FILE, which name a file that holds the value of NAME. ETCD_ROOT_PASSWORD_FILE
+ * needs no translation and is left out, because RaftKV supports it directly, as --root-password-file.
  */
 const FILE_BACKED_ENV_VAR_PATTERN =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
@@ -34,8 +34,8 @@ export function translateBitnamiEnv(
     if (!snapshot) throw new UsageError("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME");
     environment["ETCD_RESTORE"] ||= join(snapshots || join(container.root, "init-snapshot"), snapshot);
   }
-  // Bitnami's image skips its entry script if the container is given a command. To match that, a command disables the
-  // default config file and the check for a root password below.
+  // Bitnami's entry script selects the default config file and checks for a root password. That script does not run if
+  // the container is started with its own command line, so skip both steps in that case too.
   const hasCommand = args.length > 0;
   const configFile = join(container.root, CONFIG_FILE);
   if (!hasCommand && existsSync(configFile)) environment["ETCD_CONFIG_FILE"] ||= configFile;

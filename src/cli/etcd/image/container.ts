@@ -1,4 +1,7 @@
-/** Inspects the files and volumes of a container that runs RaftKV's etcd-compatible image (the Containerfile's target "etcd"). */
+/**
+ * Helpers that inspect the files and volumes of the container, for RaftKV's etcd-compatible image (the Containerfile's
+ * target "etcd").
+ */
 import { readdirSync, readFileSync, realpathSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import type { EnvVariables } from "../flags.ts";

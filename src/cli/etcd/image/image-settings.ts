@@ -26,7 +26,10 @@ const CANDIDATE_DATA_DIR_PARENTS = [
   "var/lib/raftkv",
 ];
 
-/** Parses etcd's settings. In the image, also translates Bitnami's variables and picks the data directory. Throws UsageError. */
+/**
+ * Parses etcd's settings. Inside RaftKV's etcd-compatible container image, also translates Bitnami's variables and
+ * picks the data directory. Throws UsageError.
+ */
 export function readEtcdSettings(
   args: readonly string[],
   environment: EnvVariables,
@@ -47,9 +50,9 @@ function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, contai
   const bitnami = join(container.root, BITNAMI_DATA_DIR);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
-    // The container may have run another image before, so also look where that image would have put the data. Older
-    // etcd images resolve a relative path against "/", and Bitnami's image overrides ETCD_DATA_DIR with its own
-    // directory.
+    // The operator may have switched to this image from etcd's or Bitnami's, and kept the volume. So also look where
+    // those images put the data. Older etcd images resolve a relative path against "/", and Bitnami's image overrides
+    // ETCD_DATA_DIR with its own directory.
     const meant = [
       own,
       resolve(container.root, flags["data-dir"]),
@@ -67,7 +70,10 @@ function chooseDataDirectory({ flags, sourceByFlag }: ParsedEtcdSettings, contai
   return used ?? candidates.find(isKept) ?? own;
 }
 
-/** Drops from root to Bitnami's user if the data is in Bitnami's directory. The image starts as root, like etcd's. */
+/**
+ * RaftKV's container image starts as root, as etcd's image does. If the data is in Bitnami's directory, this switches
+ * the process to Bitnami's unprivileged user.
+ */
 export function switchToImageUser(flags: EtcdFlags): void {
   const container = detectContainer(process.env);
   const directory = dataDirectoryOf(flags);

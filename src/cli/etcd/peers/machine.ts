@@ -3,7 +3,7 @@ import { OS_NAME_SERVICE } from "../../../net/dialing/os-network.ts";
 import { isLocalInterfaceIp } from "../../../net/dialing/own-hosts.ts";
 import { SystemNameResolver } from "../../../net/dialing/system-names.ts";
 
-/** The host name, addresses and DNS lookups with which a member identifies itself among its peers. */
+/** This machine's host name, addresses and DNS resolver. A member uses them to find its own entry in a list of members. */
 export interface LocalMachine extends Pick<SystemNameResolver, "lookUpSrvTargets"> {
   readonly hostName: string;
   addressesOf(host: string): Promise<readonly string[]>;

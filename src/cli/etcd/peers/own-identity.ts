@@ -71,8 +71,8 @@ export async function discoverOwnNameAndUrls(
 ): Promise<DiscoveredIdentity> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
   const name = joins && !given.sourceByFlag.has("name") ? shortHostName(machine.hostName) : given.flags.name;
-  // The default data directory is NAME.etcd. It is computed before NAME defaults to the host name, so that renaming the
-  // host does not change the directory.
+  // The default data directory is NAME.etcd. Compute it from the original flags and not from `name`, which may be the
+  // host name. Renaming the host must not change the directory.
   const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
   if (domain !== null && listed === null) return identityFromDns(settings, machine);
   if (!joins || listed === null) return { flags: given.flags, selfAndPeers: null };

@@ -32,7 +32,7 @@ export function checkInitialMembers(initialMembers: readonly NamedPeerUrl[]): vo
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
 
-/** Returns a PeerList for explicitly listed URLs. Unlike the members of a pattern with {n}, these peers are not numbered. */
+/** Returns a PeerList for explicitly listed URLs. These peers have no ordinals, unlike those of `peerListFromPattern`. */
 export function peerListFromUrls(urls: () => Promise<readonly NamedPeerUrl[]>): PeerList {
   return {
     initialMembers: async () => initialMemberUrls(await urls()).map(namedPeerFromUrl),

@@ -1,6 +1,6 @@
 /**
- * Builds the connection flags for the commands that messages suggest to the user. Only options from the command line
- * are repeated, because environment variables will also apply to the suggested command.
+ * Some messages suggest a command for the user to run next. This file builds that command's connection flags. Only
+ * options from the current command line are repeated, because environment variables will still apply.
  */
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
@@ -24,8 +24,8 @@ interface ConnectionSettings {
 }
 
 /**
- * Returns the connection flags for a suggested raftkv or etcdctl command. `address` is the only address in these flags,
- * because the other addresses that the user gave may belong to a different cluster.
+ * Returns the flags that connect a suggested raftkv or etcdctl command to `address`. Any other addresses that the user
+ * gave are left out, because they may belong to a different cluster.
  */
 export function connectionFlagsForAdvice(
   { given, addresses, tlsFiles, login }: ConnectionSettings,

@@ -38,7 +38,8 @@ export async function probeIsMember(address: string, timeoutMs: number, dialer: 
     await connection.call(MEMBER_PROBE_RPC, {});
     return true;
   } catch (error) {
-    // Any error other than "unavailable" shows that a server has responded.
+    // "unavailable" means that nothing responded. Any other RaftKvError is a refusal, which is how a frontend answers
+    // this probe.
     if (!(error instanceof RaftKvError) || error.code === "unavailable") throw error;
     return false;
   }

@@ -34,8 +34,8 @@ const FRONTEND_PROBE_TIMEOUT_MS = 1000;
 /**
  * Resolves to the ETCDCTL_* variables that apply to this command. Rejects with UsageError.
  *
- * Prints a notice on stderr if the variables determine which address is called. Also prints one if they are ignored,
- * unless that is because --address was given.
+ * With --address, the variables are ignored silently. Without it, a notice on stderr tells the user if they are
+ * ignored, or if they determine which address is called.
  */
 export async function resolveEtcdctlVariables(given: RawCommandLineOptions): Promise<EtcdctlVariables> {
   const entries = ETCDCTL_OPTION_NAMES.map(
@@ -74,7 +74,7 @@ function parseEndpointAddresses(endpoints: string): readonly string[] {
   return dialAddressesReader.read(endpoints)?.map(localhostToIpv4) ?? [];
 }
 
-/** Resolves to a reason to assume that the command is meant for the local frontend, or to null if there is none. */
+/** Looks for a sign that the user means the local frontend. Resolves to a text that describes the sign, or to null. */
 async function reasonToUseLocalFrontend(given: RawCommandLineOptions): Promise<string | null> {
   const option = RAFTKV_ONLY_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
@@ -88,7 +88,8 @@ async function reasonToUseLocalFrontend(given: RawCommandLineOptions): Promise<s
 
 /**
  * Resolves to whether a frontend may be listening at `address`. The result is false only if the connection is refused
- * or the reply is not HTTP/2. The reply is checked because `kubectl proxy` has the same default port as a frontend.
+ * or the reply is not HTTP/2. That rules out `kubectl proxy`, which has the same default port as a frontend but replies
+ * with HTTP/1.
  */
 function probeForPossibleFrontend(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));

@@ -85,8 +85,8 @@ export class AuthLoader {
       [this.#revision, this.#tokenKey] = [first, second === "" ? null : second];
       return true;
     }
-    // Items of all other sections start with a non-empty name, and must follow the "auth" section. That section raises
-    // `#revision`, so an unchanged revision shows that it is missing.
+    // Items of all other sections start with a non-empty name, and must follow the "auth" section. If `#revision` still
+    // has its initial value, the "auth" section has not been read yet.
     if (typeof first !== "string" || first === "" || this.#revision === new AuthState().revision)
       return false;
     switch (section) {

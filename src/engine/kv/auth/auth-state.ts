@@ -43,9 +43,9 @@ interface EffectivePermissions {
 }
 
 /**
- * A placeholder for the token signing key. An import from etcd normally derives the key from the password hashes, and
- * uses this value if no user has a password. No user can log in then, so no token is issued. Once a password is set,
- * its hash replaces the placeholder.
+ * An import from etcd derives the token signing key from the users' password hashes. If no user has a password, it uses
+ * this placeholder. No user can log in then, so no token is issued. The hash of the first password that is set later
+ * becomes the real signing key.
  */
 export const DUMMY_TOKEN_SIGNING_KEY = "none";
 

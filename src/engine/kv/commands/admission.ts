@@ -1,10 +1,10 @@
 /**
- * Limits that a transaction must meet before it is proposed. They are not consulted when a log entry is decoded or
- * applied, so they may differ between members and releases. The same holds for the limits in config.ini and
- * api/etcd/kv/transaction-check.ts.
+ * Limits that a transaction must meet before it is proposed. More are in config.ini and
+ * api/etcd/kv/transaction-check.ts. None of them is consulted when a log entry is decoded or applied, so they may
+ * differ between members and releases.
  *
- * Cluster version 1 is an exception: a member may still run release 0.1, which cannot decode a transaction of more than
- * 128 operations.
+ * At cluster version 1, however, no member may propose a transaction of more than 128 operations. Another member may
+ * still run release 0.1, which could not decode it.
  */
 import type { Command } from "./command.ts";
 

@@ -22,7 +22,10 @@ import type { OperationResult } from "../txn/transaction.ts";
 import { runTransaction } from "../txn/transaction-run.ts";
 
 export type StoreCommandOutcome =
-  /** `result` is an OperationResult for an operation. For other commands it is etcd's encoded response, without the header. */
+  /**
+   * For etcd's Put, DeleteRange and Txn, `result` is an OperationResult. For other commands, such as a lease grant, it
+   * is etcd's encoded response without the header.
+   */
   | { readonly kind: "done"; readonly result: OperationResult | Buffer }
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 

@@ -67,8 +67,8 @@ assert(
 );
 
 /**
- * A command that was decoded for validation is cached until it is applied, but only within these limits. They are low
- * because the cache's total size is unbounded, and a decoded operation can be 30 times its encoded size.
+ * A command that was decoded for validation is cached until it is applied, if it is within these per-command limits.
+ * They are low because any number of commands can be cached, and decoding can make an operation 30 times larger.
  */
 const MAX_CACHED_COMMAND_BYTES = 16 * 1024;
 const MAX_ITEMS_IN_CACHEABLE_TXN = 4;

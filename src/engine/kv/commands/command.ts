@@ -53,13 +53,13 @@ export interface PutManyCommand extends DeduplicationIds {
 
 /**
  * Writes converted from the log of an early release that had no revisions (see storage/legacy/). They set their keys at
- * revision 1, and retries have already been removed from them. Only the migration creates these commands, so they
- * precede all other commands in the log.
+ * revision 1. The migration has already dropped the duplicates that retries left in the old log. Only the migration
+ * creates these commands, so they precede all other commands in the log.
  */
 export interface LegacyLogWritesCommand extends DeduplicationIds {
   readonly kind: "baseWrites";
   readonly writes: readonly KeyValueToPut[];
-  /** The hash of the writes, stored with `request` to detect retries. Empty if `request` is null. */
+  /** The hash of the writes. The retry window stores it under the client's request id. Empty if the command has no request id. */
   readonly fingerprint: string;
 }
 
@@ -141,23 +141,20 @@ export interface DeduplicationIds {
   readonly routed: RetryIds | null;
 }
 
-/**
- * The ids that a client assigns to a write. They may not be unique, because some clients reuse the same ids for
- * different writes.
- */
+/** The ids that a client assigns to a write. Do not rely on them being unique: some clients reuse them for different writes. */
 export interface RequestId {
   readonly clientId: number;
   readonly requestId: number;
 }
 
 /**
- * The ids that a frontend assigns to a client's call. They stay the same when the frontend resends the call. A member
- * that forwards a write, and a client with its own session, count as frontends here (retries/sessions.ts).
+ * The ids that a router assigns to a call. They stay the same when the router resends the call. A router is a frontend,
+ * a member that forwards a write, or a client with its own session (retries/sessions.ts).
  */
 export interface RetryIds {
   /** Identifies a frontend process. Never 0. */
   readonly routerId: number;
-  /** Counts the calls of the frontend, from 1 on. */
+  /** The call's sequence number at its router, starting at 1. */
   readonly routerCall: number;
   /**
    * The number of the frontend's oldest unanswered call at the time this call began. It is between 1 and `routerCall`.

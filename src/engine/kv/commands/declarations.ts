@@ -69,7 +69,7 @@ interface CommandDeclaration<C extends CommandContent> {
    * not been archived yet.
    */
   changesUserData(command: C): boolean;
-  /** Returns the label in metrics, which is etcd's name where etcd has one. */
+  /** Returns the name of the command's type for metrics, such as "Txn". It is etcd's name where etcd has one. */
   metricLabel(command: C): string;
 }
 
@@ -307,8 +307,8 @@ export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]
     requiredPermissions: ({ writes }) => writes.map(permissionNeededForPut),
     authDependsOnLeaseKeys: alwaysFalse,
     changes: "store",
-    // These migrated writes were acknowledged to clients before the upgrade, so they must be applied even if space is
-    // short.
+    // These writes come from the log of an earlier release, which has already acknowledged them to clients. They must
+    // be applied even if space is short.
     mayAddData: alwaysFalse,
     possiblePuts: ({ writes }) => writes,
     changesUserData: alwaysTrue,

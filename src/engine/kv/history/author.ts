@@ -18,7 +18,7 @@ const MAX_USER_NAME_BYTES = 256;
 
 const AUTHOR_PATTERN = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
 
-/** Formats the author for a client. `user` is empty if the client is not authenticated. */
+/** Returns the author to record for a client's write. `user` is empty if the client is not authenticated. */
 export function formatWriteAuthor(address: string, user: ByteString): ByteString {
   if (user === "") return address;
   return `${address} ${user.length > MAX_USER_NAME_BYTES ? `${user.slice(0, MAX_USER_NAME_BYTES)}...` : user}`;
@@ -28,7 +28,7 @@ export function formatWriteAuthor(address: string, user: ByteString): ByteString
 export function authorOfCommand(command: Command): ByteString {
   const { author = "" } = command;
   if (command.kind !== "revokeLease") return author;
-  // A revocation without routing ids was proposed by the leader itself, which means that the lease has expired.
+  // A revocation without retry ids came from the leader itself and not from a client, so the lease has expired.
   return command.routed === null ? `expired ${command.lease}` : `revoked ${command.lease} ${author}`;
 }
 

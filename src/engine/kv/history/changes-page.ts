@@ -29,8 +29,8 @@ const CHANGE_OVERHEAD_BYTES = 100;
 const MAX_STEPS_PER_PAGE = 200;
 
 /**
- * The part of the store's history that a query has yet to read. `first` and `last` are inclusive revisions.
- * `firstChangeNumber` (inclusive) and `exclusiveEndChangeNumber` (exclusive) are the corresponding positions in the store's list of changes.
+ * The part of the store's history that a query has yet to read. It is given both as an inclusive range of revisions,
+ * and as the corresponding positions in the store's list of changes.
  */
 interface HistoryRange {
   readonly firstRevision: Revision;
@@ -106,7 +106,7 @@ function unreadHistoryRange(store: StoreReader, query: ChangesQuery): HistoryRan
   if (cursor !== "" && (at === 0 || at > end))
     throw invalidArgumentError("the cursor is not one of an earlier page");
   let [first, last] = [firstRevision, end || lastRevision || revision];
-  // `first` may be one past the current revision, so that a reader that is up to date can poll for new changes.
+  // A reader that has seen all changes polls for new ones from `revision + 1`, so allow that value for `first`.
   if (last > revision || first > revision + 1) {
     const what = `revision ${Math.max(first, last)} is in the future: the present one is ${revision}`;
     throw new RaftKvError("failedPrecondition", what);
@@ -132,8 +132,8 @@ function unreadHistoryRange(store: StoreReader, query: ChangesQuery): HistoryRan
 }
 
 /**
- * Returns the ids of the key versions to consider for a page, in the page's order. The result contains at least the
- * first `count` versions that pass `isVisible`, and may contain others that do not.
+ * Returns the ids of candidate key versions for a page, in the page's order. The first `count` visible versions are
+ * always among them. Invisible versions may be too, so the caller must still filter with `isVisible`.
  */
 function* findKeyVersionsForPage(
   store: StoreReader,
@@ -164,8 +164,9 @@ function* findKeyVersionsForPage(
     id !== null && store.numericField(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
   let visitedCount = 0;
-  // For an oldest-first page, search the history in windows of growing width. A key's versions are linked newest first,
-  // so without windows each page would visit all later versions.
+  // A key's versions are linked newest first, so reaching an old one would mean visiting all later ones. An
+  // oldest-first page therefore searches the history in windows of growing width. For each key, `newestVersionIdAt`
+  // uses skip pointers to jump to the end of the window, and only the versions inside the window are visited.
   let width = newestFirst ? Infinity : 4 * count;
   for (
     let from = span.firstChangeNumber;
@@ -180,8 +181,8 @@ function* findKeyVersionsForPage(
         if (change < from || (newestFirst && taken === count)) break;
         if (change < end) taken += 1;
         if (change < end && found.push(change) === 2 * count) found = trimmed();
-        // The walk has visited too many versions. For keys that change this often, a sequential scan of the history is
-        // cheaper.
+        // Following each key's chain of versions has taken too long. For keys that change this often, a sequential scan
+        // of the history is cheaper.
         if (++visitedCount === ALGORITHM_THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
           return scanHistory(store, span, newestFirst);
         if (pace.chargeAndCheckExhausted(1 / 8)) yield;

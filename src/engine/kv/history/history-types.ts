@@ -29,7 +29,7 @@ export interface ChangesQuery {
   readonly newestFirst?: boolean;
   readonly withValues?: boolean;
   readonly withPrevious?: boolean;
-  /** The maximum number of changes per page. By default, a page holds as many as fit. */
+  /** The maximum number of changes per page. By default, only the server's own limits on a page's size apply. */
   readonly limit?: number;
   /** The cursor from the previous page of the same query. */
   readonly cursor?: string;
@@ -85,8 +85,8 @@ export interface RevisionTimeLookupResult {
   readonly revision: Revision;
   /** The commit time of `revision`, or 0 if it is unknown. */
   readonly timeMs: number;
-  /** The last revision that may be the answer, if the outcome is "ambiguous". */
+  /** Set if the outcome is "ambiguous": the revision at the queried time lies between `revision` and this one. */
   readonly lastCandidate?: Revision;
-  /** The server's wall-clock time, set for queries by time. Release 0.3 omits it. */
+  /** The server's wall-clock time when it answered. Only queries by time return it, and release 0.3 never does. */
   readonly clockMs?: number;
 }

@@ -7,9 +7,11 @@ import type { RevisionTimeLookupResult, RevisionTimeQuery } from "./history-type
 import { isImpossibleTime, PointInTimeSearch } from "./time-search.ts";
 
 /**
- * Looks up the revision at a time, or the time of a revision. A time counts as future if it is after both `nowMs` and
- * the store's latest timestamp. Throws DamagedValueError if stored timestamps are damaged and cannot be repaired now. If
- * they are known to be lost, their revisions count as having no timestamp instead.
+ * Looks up the revision at a time, or the time of a revision. For a time, the outcome is "future" only if the time is
+ * after both `nowMs` and the store's latest timestamp.
+ *
+ * Throws DamagedValueError if stored timestamps are damaged and cannot be repaired now. Once it is known that no member
+ * has an intact copy, the affected revisions count as having no timestamp instead.
  */
 export function* resolveRevisionTime(
   store: StoreReader,

@@ -23,27 +23,29 @@ export const CLOCK_SKEW_TOLERANCE_MS = 10_000;
 const EARLIEST_PLAUSIBLE_TIME_MS = 978_307_200_000;
 
 /**
- * Limits how far from a backward clock jump to look for the matching forward jump, as a multiple of the backward jump's
- * size. Without a limit, a jump of seconds could make weeks of timestamps suspect.
+ * A period with a wrong clock usually has a backward jump at one end and a forward jump at the other. The search for
+ * the forward jump covers this multiple of the backward jump's size. Without a limit, a jump of seconds could make
+ * weeks of timestamps suspect.
  */
 const CLOCK_JUMP_SEARCH_WINDOW_FACTOR = 100;
 
 /**
- * A backward clock jump is normally explained by a gap between timestamps that is at least as long as the jump. A gap
- * of this length (30 days) is enough to explain a backward jump of any size, because the clock may have gone ahead in
- * several smaller jumps.
+ * A forward clock jump shows as a gap between two timestamps. The search for the forward jump that belongs to a
+ * backward jump normally ends at a gap of at least the same size. But a clock may have gone far ahead in several jumps,
+ * leaving no single gap that large. So a gap of 30 days always ends the search.
  */
 const LONG_TIMESTAMP_GAP_MS = 30 * 86_400_000;
 
 /**
- * A clock may have gone ahead in several small forward jumps before it was set back. A gap between timestamps counts as
- * one of these forward jumps if it is at least this fraction of the backward jump.
+ * A clock that is set back by 8 hours may have gone ahead in several smaller jumps, each of which left a gap between
+ * timestamps. The search adds up the gaps that are at least this fraction of the backward jump, here 1 hour.
  */
 const MIN_FORWARD_CLOCK_JUMP_FRACTION = 1 / 8;
 
 /**
- * When timestamps jump backwards, the clock is assumed to have been wrong by at most this multiple of the jump. The
- * jump understates the clock's error, because real time also passed between the two writes.
+ * A backward jump in the timestamps is smaller than the clock's real error. If a clock is set back by 10 minutes
+ * between two writes that are 4 minutes apart, the timestamps go back by only 6. The error is assumed to be at most
+ * this multiple of the visible jump.
  */
 const MAX_CLOCK_ERROR_FACTOR = 2;
 
@@ -98,7 +100,7 @@ export class PointInTimeSearch {
     this.#targetTimestampMs = soughtMs;
   }
 
-  /** Adds the timestamp of a revision or log index, or 0 if it has none. Positions must ascend. */
+  /** `position` is a revision or a log index, and must grow with each call. Pass 0 as `timeMs` if it has no timestamp. */
   addTimestamp(position: number, timeMs: number): void {
     this.#lastRevisionOrIndex = position;
     if (timeMs === 0) return;
@@ -120,8 +122,8 @@ export class PointInTimeSearch {
   }
 
   /**
-   * Returns the revisions or log indexes that may have been current at the queried time. A position of 0 stands for the
-   * time before the first added position.
+   * Returns the range of revisions or log indexes that may have been current at the queried time. A bound of 0 means
+   * "before everything that was passed to `addTimestamp`".
    */
   result(nowMs: number): PossibleRevisionsOrIndexes {
     const runs = this.#ascendingTimeSpans;
@@ -145,7 +147,8 @@ function findTimeSpansWithWrongClock(
   soughtMs: number,
   nowMs: number,
 ): readonly boolean[] {
-  // Treat the current time as one more timestamp, to detect a clock correction since the last write.
+  // If the clock was set back after the last write, no stored timestamp shows the jump. Append the current time as one
+  // more timestamp, so that the jump is seen.
   const endMs = skewAdjustedTimestampMs(stamped.at(-1)?.lastTimestampMs ?? 0, nowMs);
   const runs =
     nowMs === Infinity ? stamped : [...stamped, { firstTimestampMs: endMs, lastTimestampMs: endMs }];
@@ -158,8 +161,8 @@ function findTimeSpansWithWrongClock(
     let isExplained = false;
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
-      // If the timestamp just before the backward jump is impossible, the clock was wrong before the jump, so the later
-      // runs need no search. Likewise, an impossible timestamp just after the jump rules out the earlier runs.
+      // The clock was wrong on one side of the backward jump. If the timestamp next to the jump on one side is
+      // impossible, that is the wrong side, so skip the search on the other side.
       if (isImpossibleTime(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - CLOCK_SKEW_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
@@ -178,13 +181,13 @@ function findTimeSpansWithWrongClock(
       let [at, farthest] = [step + direction, step];
       for (; Math.abs(far(at) - near(step)) <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
-        // Stop at another backward jump that is at least half as large. The gaps beyond it explain that other jump, not
-        // the one at `step`.
+        // Stop at a second backward jump that is at least half as large. Any forward jump beyond it is taken to belong
+        // to that second jump.
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }
       // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
-      // Any of the earlier runs that were searched may be wrong.
+      // All earlier timestamps that the search has covered are therefore suspect.
       if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs)
         farthest = at;
       const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;

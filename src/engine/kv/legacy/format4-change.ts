@@ -70,8 +70,9 @@ type PreviousVersion = Pick<
 >;
 
 /**
- * Returns a placeholder for the last version of a deleted key, for use when compaction has freed that version. Release
- * 0.1 would otherwise reject a snapshot in which the key is created again. The snapshot reader drops the placeholder.
+ * In this format, a deletion is stored together with the version that it deleted. If compaction has freed that version,
+ * this placeholder is written instead, and the snapshot reader drops it again. Release 0.1 rejects a snapshot in which
+ * a deletion lacks that version and the key is later created again.
  */
 function placeholderPreviousVersion(revision: Revision): PreviousVersion {
   return {

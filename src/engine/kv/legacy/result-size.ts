@@ -1,4 +1,7 @@
-/** Release 0.1's limit on the size of a transaction's result. It still applies to entries that carry no limit (rule D1). */
+/**
+ * Release 0.1's limit on the size of a transaction's result. It still applies to log entries without `maxResultKeys`
+ * (rule D1).
+ */
 import { binarySearchFirst } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKeyRange } from "../key-range.ts";

@@ -1,18 +1,19 @@
 /**
- * Detects retried writes. A write can carry two ids, and it is a duplicate if either id has been seen with it before:
+ * Detects retried writes. A write can carry two kinds of ids, and either can identify it as a duplicate:
  *
- * - The routed call id. A frontend assigns one to each client call, and keeps it when it retries. sessions.ts checks
- *   this id.
- * - The request id (clientId, requestId), which the client chooses. Clients reuse request ids, so a fingerprint of the
- *   last write's keys and values is stored for each. Only a write with the same fingerprint is a duplicate.
+ * - The retry ids. A router, such as a frontend, numbers each call, and keeps the number when it retries. A write is a
+ *   duplicate if its router has sent that call number before (sessions.ts).
+ * - The request id (clientId, requestId), which the client chooses and may reuse. For each request id, the window
+ *   stores a fingerprint: the hash of the last write's keys and values. A write is a duplicate if both its request id
+ *   and its fingerprint match.
  *
- * The routed call id is recorded even for a duplicate request, because the frontend may retry the call after the client
- * has reused the request id. In this example, writes A and B share one request id:
+ * A call number is recorded even if the request id shows a duplicate, because the router may retry that call after the
+ * client has reused the request id. In this example, writes A and B share one request id:
  *
- *   write | routed call | result    | reason
+ *   write | call number | result    | reason
  *   A     | 1           | applied   | the request id is new
  *   B     | 2           | applied   | the last write was A
- *   A     | 1           | duplicate | the frontend retries call 1
+ *   A     | 1           | duplicate | the router retries call 1
  *   A     | 3           | applied   | the call is new, and the last write was B
  *   A     | 4           | duplicate | the client retries its last write
  *   B     | 5           | applied   | the last write was A
@@ -36,11 +37,11 @@ export interface RememberedRequest {
 }
 
 export class RetryWindow {
-  /** The last write of each request, keyed by "clientId/requestId". */
+  /** Maps "clientId/requestId" to the last write that used this id. Clients may reuse an id for different writes. */
   readonly #requests: FifoMap<RememberedRequest>;
   readonly sessions: RetrySessions;
 
-  /** Remembers up to `capacity` request ids, and as many routed calls. `capacity` must be at least 1. */
+  /** `capacity` must be at least 1. It limits the remembered request ids and, separately, the calls in `sessions`. */
   constructor(capacity: number) {
     this.#requests = new FifoMap(capacity);
     this.sessions = new RetrySessions(capacity);
@@ -104,8 +105,9 @@ export interface FrozenRetryWindow extends FrozenSessions {
 }
 
 /**
- * Marks fingerprints from the release that hashed keys and values as text instead of bytes. They cannot be recomputed,
- * because the original writes are not stored.
+ * A fingerprint is the hash of a write's keys and values. This prefix marks those from the early format
+ * (storage/legacy/), which hashed them as text instead of bytes. They cannot be converted, because the original writes
+ * are not stored.
  */
 export const LEGACY_FINGERPRINT_PREFIX = "text:";
 
@@ -115,7 +117,10 @@ export function isRequestFingerprint(value: unknown): value is string {
   return typeof value === "string" && FINGERPRINT_PATTERN.test(value);
 }
 
-/** Returns a legacy fingerprint. `content` has the shape that `fingerprintInput` returns, with keys and values decoded as text. */
+/**
+ * Hashes a write's keys and values as the early format did. `content` has the shape that `fingerprintInput` returns,
+ * with keys and values decoded as text.
+ */
 export function legacyTextFingerprint(content: unknown): string {
   return LEGACY_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
 }
@@ -125,8 +130,9 @@ function formatRequestId({ clientId, requestId }: RequestId): string {
 }
 
 /**
- * Hashes a write's keys and values, to recognise a retry. The input is JSON so that a client cannot make two different
- * writes collide: JSON delimits each string, and escapes lone surrogates, which UTF-8 would all encode alike.
+ * Hashes a write's keys and values, to recognise a retry. They are encoded as JSON first, so that a client cannot make
+ * two different writes collide. JSON keeps ("ab", "c") apart from ("a", "bc"). It also escapes lone surrogates, whereas
+ * UTF-8 encoding would replace each with the same character.
  */
 function fingerprintOf(write: Command): string {
   if (write.kind === "baseWrites") return write.fingerprint;
@@ -134,8 +140,8 @@ function fingerprintOf(write: Command): string {
 }
 
 /**
- * Returns the keys and values from which a write's fingerprint is computed. Only puts and batches need one, because no
- * other command carries a request id. A put and a batch of the same single write get different fingerprints.
+ * Returns the keys and values that `fingerprintOf` hashes. It handles only puts and batches, because no other command
+ * carries a client's RequestId. A put and a batch of the same single write give different results.
  */
 function fingerprintInput(write: Command): unknown {
   return write.kind === "put"

@@ -17,9 +17,9 @@
  * the number as `highestEvictedCall`. An unknown call up to that number may already have been applied. It is rejected
  * as "expired", which tells the client that the outcome is unknown.
  *
- * At most MAX_RETRY_SESSIONS sessions are kept. Evicting a session does not evict its calls. Client sessions can be
- * numerous, so they are evicted first. A member therefore checks `mayHaveEvictedCall` before it proposes a client's
- * retry.
+ * At most MAX_RETRY_SESSIONS sessions are kept. Client sessions can be numerous, so they are evicted first. The calls
+ * of an evicted session stay remembered for a while, but nothing records when they are evicted in turn. A late retry
+ * could then look new. To prevent that, a member checks `mayHaveEvictedCall` before it proposes a client's retry.
  *
  * This state depends only on the log, so it is the same on every member.
  */
@@ -31,7 +31,7 @@ import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 export interface RetrySession {
   /** The lowest call number that the frontend may still retry. */
   readonly lowestPendingCall: number;
-  /** The highest number of a call whose record was evicted while its sender could still retry it, or 0 if there is none. */
+  /** The highest call number whose record was evicted while its sender could still retry it, or 0 if there is none. */
   readonly highestEvictedCall: number;
 }
 
@@ -59,8 +59,8 @@ export class RetrySessions {
   checkForDuplicate({ routerId, routerCall }: RetryIds, hasClientSessions: boolean = false): DuplicateStatus {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
-    // The client has no session, but it may have had one that was evicted. If a later call of this client is
-    // remembered, the present call may also have been applied, and its record evicted since.
+    // The client's session may have been evicted, and call records outlive their session. Suppose that call 9 is still
+    // remembered when call 7 arrives. Call 7 may have been applied too, and its record evicted since.
     if (session === undefined && hasClientSessions && isClientSession(routerId))
       return routerCall < this.#calls.highestCallNumber(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
@@ -70,12 +70,12 @@ export class RetrySessions {
   }
 
   /**
-   * Returns whether the call may have been applied at `sinceRevision` or later, although there is no record of it any
-   * more. A retry of such a call would not be recognised, and would take effect a second time.
+   * Returns whether the call may have been applied at `sinceRevision` or later, and then forgotten. The retry of a
+   * forgotten call would take effect a second time.
    */
   mayHaveEvictedCall({ routerId, routerCall }: RetryIds, sinceRevision: number): boolean {
-    // The record of a call that may still be retried is evicted only when `#calls` is full, and the oldest records go
-    // first.
+    // The record of a call that may still be retried is evicted only when `#calls` is full, oldest first. The table can
+    // shrink again afterwards, so assume that nothing was evicted only if it is less than half full.
     if (
       this.#calls.get(routerId, routerCall) !== undefined ||
       this.#calls.size < this.#maxRememberedCalls / 2
@@ -87,8 +87,9 @@ export class RetrySessions {
   }
 
   /**
-   * Makes room for the sender's session if the session table is full. Evicts a client session from the least recently
-   * used half of the table. If that half has no client session, `remember` later evicts the oldest session of any kind.
+   * If `routerId` needs a new session and the table is full, evicts a client's session, to spare those of frontends and
+   * members. Only the least recently used half of the table is searched. If no client's session is there, `remember`
+   * later evicts the oldest session, whoever owns it.
    */
   evictClientSessionIfFull({ routerId }: RetryIds): void {
     if (this.#sessions.size < MAX_RETRY_SESSIONS || this.#sessions.has(routerId)) return;

@@ -76,14 +76,14 @@ export function* prefixSizes(
   };
 }
 
-/** Keeps the top-ranked children, and sums up the rest. Children must be offered in name order. */
+/** Keeps the largest key groups, or with `byName` the first ones, and sums up the rest. Pass the groups in name order. */
 class TopKeyGroups {
   readonly sizeOfOmittedGroups: SizeTotal = new SizeTotal();
   omittedGroupCount = 0;
   readonly #query: PrefixSizesQuery;
   readonly #topGroups: KeyGroup[] = [];
   #retainedNameAndKeyBytes = 0;
-  /** The highest score of any child dropped from the ranking. A later child must exceed it to be kept. */
+  /** The highest `#rankingScoreOf` among the groups dropped so far. A later group must exceed it to be kept. */
   #rankingScoreToBeat = -1;
 
   constructor(query: PrefixSizesQuery) {

@@ -38,8 +38,8 @@ export interface PrefixChild<Bytes = ByteString> {
   readonly name: Bytes;
   readonly isPrefix: boolean;
   /**
-   * The longest prefix that all live keys of this child share and that ends with the separator. It is the key itself if
-   * there is one live key, and `name` if there is none.
+   * The longest common prefix of the live keys under `name`, cut after its last separator. For the keys "a/b/c1" and
+   * "a/b/c2" under "a/", it is "a/b/". With one live key it is that key, and with none it is `name`.
    */
   readonly stem: Bytes;
   readonly size: KeyspaceSize;

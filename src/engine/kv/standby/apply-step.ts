@@ -104,8 +104,9 @@ function* applyToStore(context: StandbyCommandContext, step: StandbyStep): Steps
 }
 
 /**
- * Visits the key versions and leases of a standby command: first those staged by earlier log entries, then those in
- * `items`. Stops and returns false if `visit` returns false or an item is malformed.
+ * Visits the key versions and leases of a standby's update. A large update spans several log entries, so this first
+ * visits the chunks that earlier "stage" commands have stored, and then `items`. Stops and returns false if `visit`
+ * returns false or an item is malformed.
  */
 export function* visitCopiedVersionsAndLeases(
   store: Pick<StoreReader, "staged" | "newWorkBudget">,
@@ -168,8 +169,8 @@ function* applyRevisions(
 }
 
 /**
- * Grants, updates or removes a lease. A TTL of 0 requests removal, which is skipped while keys are still attached to
- * the lease. The source's revision that deletes those keys has yet to arrive.
+ * Grants, updates or removes a lease. A TTL of 0 means that the lease has ended in the source cluster, which deleted
+ * its keys there. If keys are still attached here, that deletion has not been copied yet, so the lease is kept for now.
  */
 function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLease, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
@@ -193,7 +194,7 @@ function* loadFullCopy(
     if ("id" in item) return applyLeaseItem(store, item, logIndex);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
-    // Revision 1 holds the initial keys and has no history, so a key can appear in it only once.
+    // Revision 1 is the state in which a store starts, and not a list of changes. A key can appear in it only once.
     if (modRevision === 1 && store.get(key) !== null) return false;
     reached = modRevision;
     if (lease !== NO_LEASE && store.leases.grant(lease, FALLBACK_LEASE_TTL_SECONDS, logIndex))

@@ -37,7 +37,7 @@ export function encodeCopiedLease({ id, ttlSeconds }: CopiedLease): Buffer {
   return encodeMessage([[COPIED_LEASE_FIELD, lease]]);
 }
 
-/** Yields the decoded items. Throws RaftKvError "invalidArgument" if one is malformed. */
+/** Decodes the `items` field of a StandbyStep. Throws RaftKvError "invalidArgument" if it is malformed. */
 export function* decodeCopiedVersionsAndLeases(
   bytes: Buffer,
 ): Generator<CopiedKeyVersion | CopiedLease, void, void> {

@@ -8,10 +8,7 @@ import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
 import { CHECKSUM_COLUMN, type VersionId } from "../store/version-table.ts";
 
-/**
- * A staged part stores its number in the record's `version` field, offset by this value. Version 1 is reserved for
- * records that hold revision stamps.
- */
+/** Chunk n is stored as a record whose `version` field is n + 2. The value 1 is taken: it marks a block of revision stamps. */
 const VERSION_OF_FIRST_CHUNK = 2;
 
 export function isStagedStandbyChunk(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
@@ -20,7 +17,7 @@ export function isStagedStandbyChunk(record: Pick<KeyVersion, "createRevision" |
 
 export class StagedStandbyChunks {
   readonly #tables: StoreTables;
-  /** Maps each part's number, counted from 0, to the id of its record in the version table. */
+  /** Maps each chunk's number, counted from 0, to the id of its record in the version table. */
   readonly #versionIdByChunkNumber = new Map<number, VersionId>();
   /** The empty key that the records of all staged parts share, or 0 until that key is allocated. */
   #refToEmptyKey: KeyRef = 0;
@@ -76,8 +73,8 @@ export class StagedStandbyChunks {
   }
 
   /**
-   * Adds a part that was found in a segment file to the version table. The caller must then set the part's file
-   * position. Returns null if the part is already known.
+   * Called when a staged chunk is found in a segment file. Allocates its row in the version table, where the caller
+   * must then set the file position. Returns null if the chunk is already known.
    */
   registerChunkFromSegment(version: number): VersionId | null {
     return this.#versionIdByChunkNumber.has(version - VERSION_OF_FIRST_CHUNK)

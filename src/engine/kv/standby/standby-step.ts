@@ -43,7 +43,7 @@ export interface StandbyStep extends Pick<StandbyState, "agent" | "sequence" | "
   readonly action: (typeof ACTIONS)[number];
   /** The id of the agent from which a "claim" action takes ownership, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
-  /** How many chunks from earlier "stage" commands to apply before `items`: either the number of all staged chunks, or 0. */
+  /** The number of chunks from earlier "stage" commands to apply before `items`. A command uses all staged chunks or none. */
   readonly parts: number;
   /** The encoded key versions and leases (items.ts). */
   readonly items: Buffer;
@@ -64,7 +64,7 @@ export interface StandbyStep extends Pick<StandbyState, "agent" | "sequence" | "
  */
 export type StandbyStepRefusal = "notEmpty" | "superseded" | "misfit";
 
-/** A step without data, which only updates the standby's notes (its stored progress). */
+/** A standby command without data. It only updates the standby's notes (the agent's stored progress). */
 export const EMPTY_STANDBY_STEP: StandbyStep = {
   action: "apply",
   agent: 0,
@@ -107,8 +107,8 @@ export function encodeStandbyStep(step: StandbyStep): Buffer {
 }
 
 /**
- * Decodes a step. Throws RaftKvError "invalidArgument" if it is malformed. Its items and users are validated later,
- * when it is applied.
+ * Decodes a standby command. Throws RaftKvError "invalidArgument" if it is malformed. The fields `items` and `users`
+ * stay encoded, and are validated when the command is applied.
  */
 export function decodeStandbyStep(cursor: MessageCursor): StandbyStep {
   const step = { ...EMPTY_STANDBY_STEP };

@@ -7,13 +7,13 @@
  *   revisions      the current revision, the compacted revision
  *   leases         per lease, oldest first: id (a string, because it has 64 bits), TTL
  *   leaseTimes     per lease: id, log index of the grant, remaining seconds (0 means the full TTL).
- *                  A lease is omitted if both numbers are 0. Since cluster version 2.
+ *                  Omits leases whose grant index and remaining seconds are both 0. Since cluster version 2.
  *   stamps         the time and author of each revision, kept in blocks (store/stamps.ts): first revision that has a
  *                  time, cluster time, checksum of all blocks but the newest, newest block. If the clock has ever
  *                  jumped back, two more fields give the revision of the last jump and the time before that jump.
  *                  Since cluster version 3.
  *   history        the revision of the oldest change in the segments
- *   segments       per segment: `predatesRetainedHistory`, record count, size and checksum of the keys file, size and checksum of the
+ *   segments       per segment: 1 if it holds no history, record count, size and checksum of the keys file and of the
  *                  values file, bitmap of dead records (store/value-segment.ts)
  *   requests       per client request kept to detect retries, oldest first: id, fingerprint, log index
  *   routedCalls    per frontend call kept to detect retries, oldest first: id, log index, revision, response.

@@ -2,17 +2,19 @@
  * A lineage identifies the sequence of log entries that produced a state (rule K5). An index and a term are not enough,
  * because both can be reused after all disks have been rolled back.
  *
- * A running checksum covers all applied entries. It is saved as a sample at each entry without a command, such as the
- * no-op that begins a term. It is also saved at the following entry, whose timestamp makes the checksum unique. A
- * restarted cluster begins a new term, so two logs can only diverge at a sample. The samples therefore show whether a
- * state descends from a given entry, even after the log has been discarded.
+ * A running checksum covers all applied entries. After a rollback, the cluster restarts and begins a new term, so the
+ * old and the new log diverge at the start of a term. It is therefore enough to save samples of the checksum there.
+ * They show whether a state descends from a given entry, even after the log has been discarded.
+ *
+ * A sample is saved at each entry without a command, such as the no-op that begins a term. Both logs may have the same
+ * no-op, so the next entry is sampled too: its timestamp makes the checksum unique.
  *
  * Example: term 5 begins with a no-op at index 100, so 100 and 101 are sampled. All disks are rolled back to index 99,
  * and another term 5 begins at 100. The new entry 101 has a different timestamp, so the samples at 101 differ.
  */
 import { crc32 } from "node:zlib";
 
-/** The number of lineage samples to keep. Each Raft term adds about two: at its no-op, and at the entry after that. */
+/** The number of lineage samples to keep. Each Raft term adds about two (see above), so they cover about 256 terms. */
 export const MAX_LINEAGE_SAMPLES = 512;
 
 /** The fields of a Raft entry that the lineage checksum covers. */
@@ -27,18 +29,18 @@ export interface EntryToChecksum {
 
 export interface LineageSample {
   readonly index: number;
-  /** The running checksum after the entry. */
+  /** The running checksum after the log entry at `index`. */
   readonly checksum: number;
 }
 
 export interface Lineage {
-  /** The running checksum after the last applied entry, or 0 before the first sample. */
+  /** The running checksum after the last applied entry. It is 0 until the first command of cluster version 4 is applied. */
   readonly checksum: number;
   /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
   readonly samples: readonly LineageSample[];
   /**
-   * Whether to save a sample at the next log entry even if it is a command. Entries without a command are sampled
-   * anyway, and set this flag so that the entry after them is sampled too.
+   * Commands are not normally sampled. This flag makes an exception for the very first command, and for a command that
+   * directly follows a no-op or a configuration entry.
    */
   readonly shouldSampleNextEntry: boolean;
 }
@@ -64,8 +66,9 @@ export function checksumOfSampleAtOrBefore(waypoints: readonly LineageSample[], 
 export const NEVER_MATCHING_LINEAGE_CHECKSUM = 2 ** 32;
 
 /**
- * Returns a standby's lineage samples for comparison with a backup archive. At `loadIndex`, a full copy of the source
- * replaced all keys. Earlier samples are therefore replaced with a sentinel, so that an older archive does not match.
+ * Returns a standby's lineage samples for comparison with a backup archive. At `loadIndex`, the standby replaced all
+ * its keys with a full copy of its source cluster. An archive from before that index must no longer match, so the
+ * earlier samples are replaced by one with an impossible checksum.
  */
 export function lineageSinceStandbyFullCopy(
   waypoints: readonly LineageSample[],

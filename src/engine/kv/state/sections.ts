@@ -7,18 +7,18 @@ export const TARGET_SECTION_CHARS = 65_536;
 
 export type Scalar = string | number | null;
 
-/** Roughly what a number, or the quotes of a string, add to the length of a section. */
+/** For estimating a section's JSON length: a number counts as this many characters, and a string as its length plus this many. */
 const SCALAR_OVERHEAD_CHARS = 8;
 
 /**
- * Each null item that `packSections` skips counts as this many characters towards a section's length. A section
- * therefore ends after at most 1,024 skipped items, which limits the time that it takes to produce.
+ * A null item adds nothing to a section, but skipping it takes time. Counting it as this many characters ends a section
+ * after at most 1,024 nulls, which limits the time to produce one section.
  */
 const SKIPPED_ITEM_COST_CHARS = TARGET_SECTION_CHARS / 1024;
 
 /**
- * Packs items into JSON sections, and skips null items. A long run of nulls produces an empty section, which gives the
- * caller a chance to yield to the event loop.
+ * Packs items into JSON sections, and skips null items. The caller can let the event loop run only between sections. So
+ * after many nulls, a section is emitted even if it is empty.
  */
 export function* packSections<T>(
   name: string,

@@ -28,7 +28,10 @@ export class IncrementalStateHash {
   readonly #hashInputs: Iterator<HashInput, void>;
   readonly #hash = createHash("sha256");
 
-  /** With `hasKeys` false, computes the hash for `raftkv check`, which covers alarms and archives instead of keys. */
+  /**
+   * `raftkv check` passes false for `hasKeys`. That variant of the hash leaves out the keys, and adds the alarms and
+   * the list of archives. Both variants cover the rest of the state, such as leases and users.
+   */
   constructor(parts: HashedParts, hasKeys: boolean = true) {
     this.#store = parts.store;
     this.#hashInputs = hashInputsOfState(parts, hasKeys);

@@ -24,7 +24,10 @@ export function keepSegmentsOpen(frozen: readonly FrozenSegment[]): () => void {
   return () => releases.forEach((release) => release());
 }
 
-/** A point-in-time view of a store that keeps changing. The cost of creating it does not depend on the number of keys. */
+/**
+ * A point-in-time view of a store. Later writes do not affect the view. The cost of creating it does not depend on the
+ * number of keys.
+ */
 export class FrozenStore {
   readonly revision: Revision;
   readonly compactedRevision: Revision;
@@ -36,7 +39,7 @@ export class FrozenStore {
   /** A copy of each lease's `remainingSeconds`, because the store updates that field in place. */
   readonly leaseRemainingSeconds: readonly (number | null)[];
   readonly stamps: StampState;
-  /** The store's segments, if the constructor was called with `needs` set to "segments". Otherwise null. */
+  /** The store's segments. Null unless "segments" was passed to the constructor. */
   readonly segments: readonly FrozenSegment[] | null;
   /** Releases the pinned revision or the segments. Idempotent. */
   readonly release: () => void;
@@ -84,7 +87,8 @@ export class FrozenStore {
    */
   *versionIdsSurvivingCompaction(pace: WorkBudget): Steps<Uint32Array> {
     const store = this.#store;
-    // Always include keys written at revision 1, because the history has no events for that revision.
+    // Collect the versions below revision `end`. Revision 1 is the store's initial state, and is never in the history
+    // of changes. So `end` is at least 2, which includes those versions even if nothing was compacted.
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
@@ -106,9 +110,11 @@ export class FrozenStore {
   }
 
   /**
-   * Finds the stamp blocks that hold the times and authors of all changes in the history, and of the older key versions
-   * whose ids are in `base`. The newest block is left out, because `this.stamps` holds it. Returns a function that
-   * reads the blocks in order. Reading throws RaftKvError if a block is damaged.
+   * The times and authors of revisions are stored in blocks (stamps.ts). Finds the blocks needed for all changes in the
+   * history, and for `base`, the ids of the key versions that are older than the history. The newest block is left out,
+   * because `this.stamps` holds it.
+   *
+   * Returns a function that reads the blocks in order. Reading throws RaftKvError if a block is damaged.
    */
   *findRevisionStampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;

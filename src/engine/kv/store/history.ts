@@ -20,7 +20,7 @@ export type ChangeNumber = number;
 export class ChangeHistory {
   readonly #tables: StoreTables;
   readonly #pages: Uint32Array[] = [];
-  /** The number of the change in the first slot of `#pages`. */
+  /** The position in the history that `#pages[0][0]` holds. */
   #firstPageStart: ChangeNumber = 0;
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;

@@ -16,7 +16,7 @@ const SHARED_KEY_BUFFER_BYTES = 8 << KEY_REF_OFFSET_BITS;
 /** The number of buffers that a 32-bit KeyRef can address. */
 export const MAX_KEY_BUFFERS = 2 ** (32 - KEY_REF_OFFSET_BITS);
 const LENGTH_PREFIX_BYTES = 4;
-/** A key whose cell would exceed this size gets a dedicated buffer. */
+/** A key that needs more than this many bytes, including its length prefix, gets a buffer of its own. */
 const MAX_SHARED_ALLOCATION_BYTES = SHARED_KEY_BUFFER_BYTES / 4;
 
 const NO_BUFFER = Buffer.alloc(0);
@@ -24,7 +24,7 @@ const NO_BUFFER = Buffer.alloc(0);
 export class KeyTable {
   readonly #buffers: Buffer[] = [NO_BUFFER];
   readonly #freeBufferNumbers: number[] = [];
-  /** The head of the free list for each cell size. A free cell stores the next one in its length field. */
+  /** The head of the free list for each cell size. A free cell's length field holds the KeyRef of the next free cell. */
   readonly #freeListsBySize = new Map<number, KeyRef>();
   #currentBufferNumber = 0;
   #nextAllocationOffset = SHARED_KEY_BUFFER_BYTES;
@@ -160,8 +160,8 @@ function copyKey(source: Buffer, start: number, length: number, target: Buffer, 
 }
 
 /**
- * Compares `key` with the key at `buffer[start]` in large blocks, from offset `known` up to `length`. Returns an offset
- * before which all bytes match. The first difference may come later.
+ * Speeds up the comparison of `key` with the key at `buffer[start]` by skipping large equal blocks, from offset `known`
+ * up to `length`. Returns the offset from which the caller must continue byte by byte.
  */
 function skipCommonPrefix(
   buffer: Buffer,

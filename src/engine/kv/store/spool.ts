@@ -2,7 +2,7 @@ import { crc32 } from "node:zlib";
 import { requireDefined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 
-/** The file behind a spool. Both methods throw RaftKvError. */
+/** Reads the part of a BufferedAppendFile that is already on disk. Failures are thrown as RaftKvError. */
 export interface BackingFileReader {
   /** Fills `target[at..at+length)` with the bytes from `offset` on. */
   readInto(target: Buffer, at: number, length: number, offset: number): void;
@@ -71,7 +71,7 @@ export class BufferedAppendFile {
     return this.#chunks.length > Number(this.#hasOpenChunk);
   }
 
-  /** The buffer that contains the space from the last call to `reserve`. */
+  /** The buffer into which the caller writes its bytes after calling `reserve`. */
   get lastChunkBuffer(): Buffer {
     return (this.#chunks.at(-1) as Chunk).bytes;
   }
@@ -84,7 +84,8 @@ export class BufferedAppendFile {
     let last = this.#chunks.at(-1);
     if (!this.#hasOpenChunk || last === undefined || this.#size + length > last.offset + last.bytes.length) {
       this.closeChunk();
-      // Chunks start small, so that a small store, or a small value between large ones, wastes little memory.
+      // The chunk size grows with the file, so that a small store wastes little memory. After a large zero-copy value,
+      // use a small chunk too, because the next large value would close it while it is nearly empty.
       const size = Math.max(
         length,
         Math.min(chunkBytes, Math.max(4096, this.#isLastChunkZeroCopy ? 0 : this.#size)),
@@ -121,8 +122,8 @@ export class BufferedAppendFile {
   }
 
   /**
-   * Returns the buffers to write next: all complete chunks, and the incomplete last chunk up to file offset `end`. The
-   * buffers stay valid until `markWritten` covers them.
+   * Returns the buffers to write next: all complete chunks, and the incomplete last chunk up to file offset `end`. A
+   * buffer may be reused as soon as the caller has reported its bytes to `markWritten`.
    */
   unwrittenBuffers(end: number): readonly Buffer[] {
     return this.#chunks.flatMap(({ bytes, offset }, number) => {

@@ -41,14 +41,17 @@ interface RefCountedStampBlock {
 /** The memory needed to track one stamp block, in addition to its entry in the VersionTable. */
 const BLOCK_OVERHEAD_BYTES = 80;
 
-/** Returns whether a record holds a block of stamps. A real key never has version 1 without a create revision. */
+/** A stamp block is marked by `createRevision` 0 and `version` 1. No real key has that combination. */
 export function holdsRevisionStampBlock(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
   return record.createRevision === 0 && record.version === 1;
 }
 
 export class Stamps {
   readonly #tables: StoreTables;
-  /** The blocks that are still referenced, keyed by their first revision. */
+  /**
+   * The stamp blocks, keyed by their first revision. A block is kept while the store has a key version from one of its
+   * revisions.
+   */
   readonly #stampBlocksByFirstRevision = new Map<Revision, RefCountedStampBlock>();
   #firstRevision: Revision = 0;
   #clusterTimeMs = 0;
@@ -56,14 +59,14 @@ export class Stamps {
   #lastBackwardJump: BackwardClockJump | null = null;
   #newestBlock: StampBlock | null = null;
   #lastReadBlock: StampBlock | null = null;
-  /** The empty key that all block records share, or 0 until it is allocated. */
+  /** Each stamp block is stored like a value with the key "". This refers to that key, or is 0 until the key is allocated. */
   #refToEmptyKey: KeyRef = 0;
 
   constructor(tables: StoreTables) {
     this.#tables = tables;
   }
 
-  /** The first revision that has a stamp, or 0. */
+  /** The first revision that has a stamp, or 0 if none has. */
   get firstRevision(): Revision {
     return this.#firstRevision;
   }
@@ -95,8 +98,9 @@ export class Stamps {
   }
 
   /**
-   * Returns a revision's time and author, or null if they were not recorded or are lost. The store must still have a
-   * version from that revision. Throws DamagedValueError.
+   * Returns a revision's time and author. The store must still have a key version from that revision. Throws
+   * DamagedValueError while the stamp's block is damaged. Returns null if the block was given up as beyond repair, or
+   * if no stamp was recorded.
    */
   at(revision: Revision): StoredStamp | null {
     const start = blockStartOf(revision);
@@ -133,8 +137,8 @@ export class Stamps {
   }
 
   /**
-   * Advances the cluster time to a log entry's timestamp. An earlier timestamp is ignored, unless `mayStepBack` is set
-   * and the difference is large.
+   * Advances the cluster time to a log entry's timestamp. A slightly earlier timestamp is ordinary clock skew, and is
+   * ignored. A much earlier one means that the clock was set back, and is adopted if `mayStepBack` is set.
    */
   updateClusterTime(timeMs: number, mayStepBack: boolean = false): void {
     if (timeMs > this.#clusterTimeMs) this.#clusterTimeMs = timeMs;
@@ -159,7 +163,10 @@ export class Stamps {
     this.adjustStampBlockRefCount(revision, versions);
   }
 
-  /** Adjusts the reference count of a revision's block by `versions`, and frees the block at zero. */
+  /**
+   * Records that the store has gained `versions` key versions from `revision`, or lost some if the number is negative.
+   * Frees the block with that revision's stamp once no key version needs it.
+   */
   adjustStampBlockRefCount(revision: Revision, versions: number): void {
     if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
     const start = blockStartOf(revision);
@@ -171,8 +178,8 @@ export class Stamps {
   }
 
   /**
-   * Frees the damaged stamp blocks of which no member has an intact copy. They would otherwise make backups fail
-   * forever: any lost value does so until it is deleted, and users can delete a key but not a stamp block.
+   * Frees the damaged stamp blocks of which no member has an intact copy. Backups fail as long as the store has a lost
+   * value. A user can fix that for a key by deleting it, but cannot delete a stamp block.
    */
   freeUnrepairableStampBlocks(): void {
     for (const {
@@ -204,8 +211,8 @@ export class Stamps {
   }
 
   /**
-   * Adds a stamp block that was found in a segment file to the version table. The caller must then set the block's file
-   * position. Returns null if the block is already known.
+   * Called when a stamp block is found in a segment file. Allocates its row in the version table, where the caller must
+   * then set the file position. Returns null if the block is already known.
    */
   registerBlockFromSegment(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
@@ -216,7 +223,7 @@ export class Stamps {
   }
 
   /**
-   * Adds encoded blocks to a store whose key versions are already loaded, and computes their reference counts. Throws
+   * Adds encoded stamp blocks to a store whose key versions are already loaded, and computes their reference counts. Throws
    * on a malformed block.
    */
   restoreBlocks(blocks: Iterable<Buffer>): void {
@@ -230,7 +237,7 @@ export class Stamps {
     for (const bytes of blocks) this.#storeBlock(StampBlock.decode(bytes).startRevision, bytes);
   }
 
-  /** Appends an encoded block to a segment, unless no stored version refers to it. */
+  /** Appends an encoded stamp block to a segment, if a key version still needs the block and it is not stored yet. */
   #storeBlock(start: Revision, bytes: Buffer): void {
     const held = this.#stampBlocksByFirstRevision.get(start);
     if (held?.versionTableRowId !== NO_VERSION) return;

@@ -63,7 +63,10 @@ export class StoredVersion implements KeyVersion {
   }
 }
 
-/** Copies a version's value into `target` at offset `at`. `isAlone` disables read-ahead. */
+/**
+ * Copies a version's value into `target` at offset `at`. Set `isAlone` if no other values will be read with this one,
+ * to skip the read-ahead.
+ */
 export function readValueOf(
   { versions, segments }: StoreTables,
   { id, modRevision }: Pick<KeyVersion, "id" | "modRevision">,
@@ -79,7 +82,10 @@ export function readValueOf(
   else segments.readThroughCache(id, target, at);
 }
 
-/** Returns the value of a live version as a string. `isAlone` disables read-ahead. */
+/**
+ * Returns the value of a live version as a string. Set `isAlone` if no other values will be read with this one, to skip
+ * the read-ahead.
+ */
 export function readValueAsString(version: KeyVersion, isAlone: boolean): ByteString {
   return readIntoScratch(version, isAlone).toString("latin1", 0, version.valueLength);
 }

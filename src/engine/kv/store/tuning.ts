@@ -20,19 +20,25 @@ export const DEFAULT_STORE_TUNING: StoreTuning = {
 };
 
 const mutableAlgorithmThresholds = {
-  /** The number of versions between two skip pointers in a key's version chain. */
+  /**
+   * A lookup of an old revision leaves shortcuts into the key's version chain (index/skip-pointers.ts), this many
+   * versions apart.
+   */
   skipPointerSpacing: 16,
   /** A key gets skip pointers only once a single lookup would create at least this many. */
   minSkipPointers: 4,
-  /** The cache of index positions hashes only this many trailing bytes of a key, where keys differ most. */
+  /**
+   * The key index caches where it has recently found keys. That cache hashes only this many bytes at the end of a key,
+   * where keys differ most.
+   */
   hintHashedBytes: 40,
   /** The number of keys assumed to fit in the CPU cache. */
   cachedKeys: 8192,
   /** Keys are deleted in batches of this size, so that their prefetched metadata is still in the CPU cache when it is used. */
   deletionBatchKeys: 32,
   /**
-   * The maximum number of changes that a watch collects by walking its keys' version lists, as a multiple of
-   * `stepKeys`. The limit is needed because the collected changes are sorted without yielding.
+   * A watch can collect its changes by walking its keys' version chains. It must then sort them without yielding, so it
+   * collects at most `chainChangesPerStepKey * stepKeys` changes this way.
    */
   chainChangesPerStepKey: 16,
   /** The number of blocks in the read-ahead cache. With the default block size, they take 5 MiB. */
@@ -41,15 +47,18 @@ const mutableAlgorithmThresholds = {
   historyArrayChanges: 4096,
   /** The base of the radix sort by revision: a power of 2. */
   revisionRadix: 4096,
-  /** The number of key versions assumed to fit in the CPU cache. Encoding a larger result uses prefetching. */
+  /**
+   * The number of version table rows assumed to fit in the CPU cache. A response with more keys prefetches their rows
+   * as it is encoded.
+   */
   cachedRows: 4096,
-  /** Long keys are compared as strings, in slices of at least this length, which is faster than a loop over their bytes. */
+  /** For long keys, comparing whole substrings is faster than a loop over the bytes. This is the minimum substring length. */
   keyRunBytes: 128,
   /** The Hash RPC prefetches and hashes keys in batches of this size. */
   hashRunKeys: 64,
   /**
-   * A sort by value of at least this many keys uses a radix sort, and reads the values in disk order. Fewer keys are
-   * sorted with a plain merge sort.
+   * When a Range is sorted by value and has at least this many keys, the values are read in disk order and
+   * radix-sorted. Smaller ranges use a plain merge sort.
    */
   radixSortValues: 64,
   /** Values are compared in a loop up to this many bytes, and with `Buffer.compare` beyond that. */

@@ -8,7 +8,7 @@ export type VersionId = number;
 
 export const NO_VERSION: VersionId = 0;
 
-/** The positions of the float64 fields in a row. MOD_REVISION_COLUMN is 0 in an unused row, and VERSION_COUNTER_COLUMN is 0 for a deletion. */
+/** The positions of the float64 fields in a row. An unused row has a mod revision of 0. A deletion has a version counter of 0. */
 export const MOD_REVISION_COLUMN = 0;
 export const CREATE_REVISION_COLUMN = 1;
 export const VERSION_COUNTER_COLUMN = 2;
@@ -28,7 +28,10 @@ export const RECORD_NUMBER_COLUMN = 11;
 export const VALUE_OFFSET_COLUMN = 12;
 export const VALUE_LENGTH_COLUMN = 13;
 export const CHECKSUM_COLUMN = 14;
-/** The field for the low 32 bits of the change number, which orders the changes of one revision. */
+/**
+ * The field for the version's position in the history, which orders the changes of one revision. It holds only the low
+ * 32 bits. `changeNumberOf` infers the high bits from the start of the history.
+ */
 export const CHANGE_NUMBER_COLUMN = 15;
 type Uint32Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
 

@@ -14,7 +14,7 @@ import {
 
 const NO_BYTES = Buffer.alloc(0);
 
-/** The fields of a key version that are needed to encode a KeyValue. */
+/** What the encoder of etcd's KeyValue needs from a key version. It has no `value`, because the encoder calls `readValue`. */
 export interface KeyVersionWithoutValue extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
   readonly key: ByteString | ByteRange;
 }

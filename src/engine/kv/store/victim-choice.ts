@@ -15,7 +15,7 @@ const MIN_STORE_FRACTION_FOR_EARLY_GC = 1 / 16;
 /** The segment that is being garbage-collected. */
 export interface GcVictim {
   readonly segmentHandle: number;
-  /** The number of the next record to move. */
+  /** The index of the next record to move, within the segment that is being collected. */
   nextRecordToMove: number;
   /** The handle of the new segment to which the uncompacted history is moved, or -1 until that segment is needed. */
   replacementSegmentHandle: number;

@@ -105,14 +105,16 @@ function* findVersionIds(
  */
 export function shouldReadLazily(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
-  // Never sort lazily. A sort needs a lot of memory, and many lazy results could be evaluated at the same time.
+  // Never sort lazily, because a sort needs a lot of memory. Log entries are applied one at a time, but lazy results
+  // are evaluated while responses are sent, so many sorts could run at once.
   if (countOnly || sortBy !== "key" || hasRevisionFilters(operation)) return false;
   return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
 }
 
 /**
  * Returns a range result that counts its keys now, but looks them up only when it is read. Later log entries therefore
- * do not wait for the lookup. Members that send no response, and log replay, skip the lookup entirely.
+ * do not wait for the lookup. Only the member that answers the client reads the result, so the lookup never runs on
+ * other members or during log replay.
  */
 export function* lazyRangeResult(
   store: StoreReader,

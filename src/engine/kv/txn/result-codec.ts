@@ -18,7 +18,10 @@ import {
 import { REQUEST_OP_FIELDS } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
-/** A transaction with more operations than this uses read-ahead even for single keys. */
+/**
+ * The value for a single-key result is normally read from disk without read-ahead. A transaction with more operations
+ * than this may read many values in total, so it always uses read-ahead.
+ */
 const MAX_OPS_WITHOUT_READ_AHEAD = 16;
 
 const writer = new MessageWriter();
@@ -30,7 +33,10 @@ export function encodeResult(result: OperationResult): Buffer {
   return writer.toBuffer(0);
 }
 
-/** Writes etcd's response without its header. `isAlone` disables read-ahead for single keys. */
+/**
+ * Writes etcd's response without its header. `isAlone` means that the result is not part of a large transaction. If it
+ * also has only one key, the value is read without read-ahead.
+ */
 export function writeResponseFields(out: MessageWriter, result: OperationResult, isAlone = true): void {
   switch (result.kind) {
     case "put":
@@ -140,7 +146,7 @@ export function writeKeyValueField(
   out.prependFieldHeader(field, before);
 }
 
-/** Writes the fields of a KeyValue. Its value is read straight into the message. */
+/** Writes the fields of a KeyValue. The value is copied from the store directly into `out`, without a temporary buffer. */
 export function writeKeyValue(
   out: MessageWriter,
   version: EncodableVersion,

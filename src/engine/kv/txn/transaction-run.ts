@@ -45,7 +45,7 @@ export interface TxnContext {
   readonly workBudget: WorkBudget;
   /** The revision to read at. It is pinned for a read-only transaction, and Infinity while a log entry is applied. */
   readonly readRevision: Revision;
-  /** The maximum number of keys in the result. If null, release 0.1's size limit applies. */
+  /** The maximum number of keys in the result. If null, the result is limited to LEGACY_MAX_RESULT_BYTES instead. */
   readonly maxResultKeys: number | null;
 }
 
@@ -53,7 +53,7 @@ export type TransactionOutcome =
   | { readonly kind: "done"; readonly result: TxnOperationResult }
   | { readonly kind: "refused"; readonly why: TransactionRefusal };
 
-/** A transaction whose comparisons are evaluated, reduced to the chosen branch. */
+/** What remains of a transaction after its comparisons have been evaluated: the success branch or the failure branch. */
 interface ChosenBranch {
   readonly kind: "decided";
   readonly succeeded: boolean;
@@ -149,7 +149,8 @@ function* comparisonHoldsForRange(run: TxnContext, comparison: TxnComparison): S
 
 /**
  * Evaluates a value comparison, and waits for a repair if the stored value is damaged. If no member has an intact copy,
- * a transaction that writes decides "equal" and "notEqual" from the stored length and checksum.
+ * write transactions have a fallback for "equal" and "notEqual": they compare the operand's length and checksum with
+ * the stored ones.
  */
 function* valueComparisonHolds(
   run: TxnContext,
@@ -176,8 +177,9 @@ function* valueComparisonHolds(
 }
 
 /**
- * Returns `error` if it is a damaged value worth waiting for, and otherwise rethrows it. A transaction that writes
- * waits even if no intact copy was found, because failing on only this member would make the members diverge.
+ * Returns `error` if the transaction should wait for a damaged value to be repaired, and rethrows any other error. A
+ * write transaction waits even if no intact copy was found, because failing on only this member would make the members
+ * diverge.
  */
 function damagedValueToAwait({ writer }: TxnContext, error: unknown): DamagedValueError {
   if (
@@ -321,8 +323,8 @@ function* executeBranch(
 }
 
 /**
- * Reads a range. In a transaction that writes, a long range is read lazily, unless a later write in the same
- * transaction could change the result.
+ * Reads a range. In a write transaction, the keys of a long range are looked up only when the response is sent
+ * (`lazyRangeResult`). That is not possible if a later write in the same transaction could change the result.
  */
 function executeRange(
   { store, writer, workBudget }: TxnContext,
@@ -349,8 +351,9 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
       return yield* readRange(run.store, operation, requireWriter(run).revisionIfCommitted, run.workBudget);
     } catch (error) {
       if (error instanceof DamagedValueError && error.mayApplyLogWithoutRepair) {
-        // A value in the range is lost, so the range cannot be sorted by value. Return the whole range in key order
-        // instead, so that the transaction's writes still apply. Only the response fails, when it reads the lost value.
+        // A value in the range is lost, so the range cannot be sorted by value. The transaction's writes must still
+        // apply, so continue with the whole range in key order. The client never sees this wrong result: it includes
+        // the lost value, so encoding the response fails.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
         return yield* readRange(run.store, unsorted, requireWriter(run).revisionIfCommitted, run.workBudget);
       }
@@ -361,7 +364,7 @@ function* readSortedByValue(run: TxnContext, operation: RangeOperation): Steps<O
 
 /**
  * Returns the current value for a put with `ignore_value`. If the value is damaged, waits for its repair. If it is lost
- * for good, returns a placeholder.
+ * for good, returns zeros of the same length, marked as `lost`.
  */
 function* readCurrentValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | FillerForLostValue> {
   for (;;) {

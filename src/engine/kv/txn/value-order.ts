@@ -60,8 +60,9 @@ export function* sortByValue(
 }
 
 /**
- * Sorts the values' summaries, and returns their positions in sorted order. Only the first `count` positions, and any
- * that tie with them, are guaranteed to be in order.
+ * `summaries` holds a fixed-size sort key for each value (see INT32S_PER_SORT_KEY). Returns the values' positions in
+ * the order of those sort keys. Only the first `count` positions, and any that tie with them, are guaranteed to be in
+ * order.
  */
 function* orderBySortKeys(
   summaries: Int32Array,
@@ -77,7 +78,8 @@ function* orderBySortKeys(
       order,
       pace,
     );
-  // Radix-sort by a summary's rank and first 3 bytes, which fit into one number and distinguish most values.
+  // Radix-sort by the start of each sort key: word 0, which places the value relative to the pivot, and the next 3
+  // bytes. Together they fit into one number, and distinguish most values.
   const headOf = (at: number): number =>
     direction *
     ((summaries[INT32S_PER_SORT_KEY * at] as number) * 2 ** 24 +

@@ -1,4 +1,4 @@
-/** Decides which CORRUPT alarms to raise or clear from the members' state hashes at one index (rules D3, D4). */
+/** Compares the members' state hashes at one log index, and decides which CORRUPT alarms to raise or clear (rules D3, D4). */
 import {
   CORRUPT_ALARM,
   UNKNOWN_MEMBER_ID,

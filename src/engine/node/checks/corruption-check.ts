@@ -146,7 +146,10 @@ export class CorruptionCheck {
     for (const change of changes) this.#propose({ kind: "clusterInfo", change, request: null, routed: null });
   }
 
-  /** Starts a corruption check early if a member with an alarm is running again or was removed, so that its alarm clears promptly. */
+  /**
+   * A member's automatic CORRUPT alarm stays until a corruption check clears it. Starts that check early if the member
+   * answers a probe, as after a repair and restart, or if it has been removed from the cluster.
+   */
   #probeAlarmedMembers(): void {
     const { raft, machine, transport } = this.#node;
     const { id, configuration } = raft.status();
@@ -156,8 +159,9 @@ export class CorruptionCheck {
       if (named === undefined || named.id === id) this.#nextCheckAtMs = 0;
       else {
         transport.send(named.id, DUMMY_HASH_REQUEST, (reply) => {
-          // A running member normally replies that it is past index 0. But if it was first probed while its state was
-          // empty, it keeps returning the hash that it cached then, so accept that reply too.
+          // The probe asks for the state hash at log index 0. A running member normally replies that it has already
+          // applied later entries (`isPast`). But a member that was first probed while still empty did compute that
+          // hash, and keeps returning it from its cache. Either reply shows that the member is running.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== ""))
             this.#nextCheckAtMs = 0;
         });

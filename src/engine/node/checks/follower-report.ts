@@ -81,9 +81,10 @@ export class FollowerSelfCheck {
     });
     if (this.#nowMs < calls.nextProbeAtMs) return;
     calls.nextProbeAtMs = Infinity;
-    // Probe with ReadIndex if this follower and the leader form a majority, because the leader then needs no heartbeats
-    // to answer. Otherwise, and after a failed probe, send a "versions" request. Every release answers that without
-    // using its disk or state machine, so a missing answer means that the leader is unreachable.
+    // ReadIndex is the call that this follower's reads depend on. Use it as the probe where it is cheap: if this
+    // follower and the leader form a majority, the leader needs no heartbeats to answer.
+    // If the two are no majority, or if the last probe failed, send a "versions" request. Every release answers that
+    // without using its disk or state machine, so a missing answer means that the leader is unreachable.
     const voters = votersOf(configuration);
     const isCheap =
       calls.unansweredSinceMs === Infinity &&

@@ -25,7 +25,7 @@ const MAX_LINEAR_SEARCH_KEYS = 2;
 export type IndexPosition = number;
 
 export class KeyIndex {
-  /** A leaf is split when it has this many keys, from 2 to 128. Only the simulator lowers it. */
+  /** A leaf is split when it reaches this many keys. The value must be between 2 and 128. Only the simulator lowers it. */
   maxKeysPerLeaf: number = MAX_KEYS_PER_LEAF;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;

@@ -19,8 +19,9 @@ import { ALGORITHM_THRESHOLDS } from "../tuning.ts";
 export class SkipPointers {
   readonly #versions: VersionTable;
   /**
-   * For each key, pairs of a revision and a version id, oldest first. Pointers to freed versions are harmless: a reader
-   * follows only pointers newer than its own revision, and those versions are still allocated.
+   * For each key, pairs of a revision and a version id, oldest first. Old pointers may lead to versions that a
+   * compaction has freed, but they are never followed. A lookup at revision R starts from a pointer above R, and while
+   * R is readable, no version above it is freed.
    */
   readonly #pointersByKey = new Map<KeyRef, number[]>();
 
@@ -34,7 +35,7 @@ export class SkipPointers {
 
   /**
    * Returns the key's newest version at or before `revision`, which may be a deletion, or NO_VERSION if there is none.
-   * `revision` must be readable, and older than the version `latest`.
+   * `revision` must be readable, and below the mod revision of `latest`, the key's latest version.
    */
   findVersionAt(latest: VersionId, revision: Revision): VersionId {
     const versions = this.#versions;

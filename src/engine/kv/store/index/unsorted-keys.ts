@@ -126,8 +126,8 @@ export class KeyIndexBuilder {
   }
 
   /**
-   * Prefetches the keys at sort positions `first` to `end` into the CPU cache. Uses the odd elements of `halves` as
-   * scratch space.
+   * Prefetches the keys at sort positions `first` to `end` into the CPU cache. `halves` holds a KeyId and a sort value
+   * for each position (see `#sortKeyIds`). The sort values are overwritten.
    */
   #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
     let fetched = 0;
@@ -138,7 +138,10 @@ export class KeyIndexBuilder {
     deadCodeEliminationGuard[0] = fetched;
   }
 
-  /** Returns the length of the common prefix of the keys at sort positions `first` to `end`, which is at least `known`. */
+  /**
+   * Returns the length of the common prefix of the keys at sort positions `first` to `end`. The caller guarantees that
+   * their first `known` bytes are equal.
+   */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
     const one = this.keyRefsByKeyId[halves[2 * first] as KeyId] as KeyRef;
@@ -162,7 +165,8 @@ export class KeyIndexBuilder {
 
   /**
    * Sets each key's 32-bit sort value to its 4 bytes at offset `depth`, padded with zeros. If no key is longer than
-   * `depth`, the key lengths are used instead.
+   * `depth`, the keys differ only in trailing zero bytes, like "a" and "a\0". The padding hides that difference, so
+   * each key's length becomes its sort value instead.
    */
   #loadNextKeyBytesToSortBy(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;

@@ -1,6 +1,6 @@
 /**
- * Deletes keys in batches. A range deletion blocks later writes, so it must be fast. It has its own loops, because
- * sharing code with puts would make the JIT recompile that code.
+ * Deletes keys in batches. A range deletion blocks later writes, so it must be fast. It deliberately shares no loops
+ * with puts: the JIT optimises those loops for puts, and would have to recompile them when a deletion arrives.
  *
  * A very large deletion updates only the index at first. It reserves a segment, and writes its tombstones there in the
  * background. This is crash-safe: the deletion stays in the Raft log until the next checkpoint, and a checkpoint waits
@@ -27,8 +27,8 @@ import type { WorkBudget, Steps } from "../../steps.ts";
 type OnDeleted = (former: VersionId) => void;
 
 /**
- * The deletions whose tombstones have yet to be written to the segment `segmentHandle`. Their change numbers are in
- * [`nextChangeToWrite`, `end`).
+ * The deletions whose tombstones have yet to be written to the segment `segmentHandle`, as a range of positions in the
+ * history.
  */
 interface DeferredTombstones {
   nextChangeToWrite: ChangeNumber;
@@ -148,8 +148,9 @@ export class KeyDeleter {
   }
 
   /**
-   * Writes the tombstones of the changes in [first, end) to the `reserved` segment, or to the active segment if
-   * `reserved` is null. Returns the value to pass as `reserved` next time, which changes when a segment fills up.
+   * Writes the tombstones of the changes in [first, end). For deferred tombstones, `reserved` is the handle of the
+   * segment that their deletion has reserved. If it is null, the active segment is used. Returns the value to pass as
+   * `reserved` next time, which changes when a segment fills up.
    */
   #writeTombstones(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
@@ -188,7 +189,7 @@ export class KeyDeleter {
       writeTombstoneHeader(lastChunkBuffer, at, revision, keyLength);
       keys.copy(key, lastChunkBuffer, at + RECORD_HEADER_BYTES);
       segments.assignVersionToSegment(id, segment, handle, segment.values.size);
-      // The history grows by two records: the deletion and the deleted version.
+      // Count two records: the tombstone, and the deleted version, which is now kept only for the history.
       history.retainedBytes += 2 * (RECORD_HEADER_BYTES + keyLength);
     }
     segment.lastRevision = revision;

@@ -13,10 +13,7 @@ import type { WritableStore } from "./writable-store.ts";
 export class SpaceReclaimer {
   readonly #store: WritableStore;
   readonly #keyDeleter: KeyDeleter;
-  /**
-   * The number of the next change in the history to process. For all earlier changes, the key version that the change
-   * replaced has already been freed.
-   */
+  /** Each change in the history may have replaced an older key version. Before this position, those versions have been freed. */
   #freedUpToHistoryPosition = 0;
 
   constructor(store: WritableStore, deletions: KeyDeleter) {
@@ -73,8 +70,8 @@ export class SpaceReclaimer {
     ) {
       const id = history.versionIdOf(this.#freedUpToHistoryPosition++);
       const former = versions.get(id, PREVIOUS_VERSION_ID_COLUMN);
-      // Free the replaced version, unless it was itself written in revision `end`. That happens if a key changed twice
-      // in that revision, whose changes must all stay in the history.
+      // `end` is the oldest revision that must stay readable, so all of its changes are kept. If a key changed twice in
+      // that revision, the replaced version is itself one of those changes, and must not be freed.
       if (former !== NO_VERSION && versions.getFloat64(former, MOD_REVISION_COLUMN) < end)
         this.freePreviousVersion(id);
     }

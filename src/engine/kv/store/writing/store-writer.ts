@@ -1,4 +1,4 @@
-/** Adds versions to a store: the changes of a transaction, or the content of a snapshot. */
+/** Adds key versions to a store: the changes of a transaction, or the content of a snapshot. */
 import type { ByteRange, ByteString } from "../../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../key-version.ts";
@@ -103,7 +103,10 @@ export class StoreWriter {
     this.#keyDeleter.endRangeDeletion();
   }
 
-  /** Deletes a single key or an empty range without the cost of a generator. Returns false for any other range. */
+  /**
+   * A fast path for DeleteRange that avoids a generator. It handles a range that names a single key or contains no
+   * keys. For any other range, it does nothing and returns false.
+   */
   deleteIfSingleKeyOrEmpty(range: KeyRange, deleted: (former: VersionId) => void): boolean {
     const key = onlyKeyOf(range);
     if (key === null && this.#store.count(range) > 0) return false;
