@@ -19,14 +19,11 @@ import type { MemberComponents } from "./options.ts";
 import { GrpcLeaderLink } from "../routing/grpc-link.ts";
 import type { OperatingSystem } from "./system.ts";
 
-/**
- * The entry limit of one AppendEntries. A batch is large enough to make good use of an fsync on a fast disk, and small
- * enough to be read and stored within one heartbeat interval.
- */
+/** Enough entries to make good use of an fsync on a fast disk, but few enough to read and store in one heartbeat interval. */
 const MAX_ENTRIES_PER_APPEND = 1024;
 /**
- * The size limit of one AppendEntries. A follower acknowledges it only once it has fully arrived. That takes 2 s at 1
- * Mbit/s, which is within a client's 7 s timeout.
+ * A follower cannot acknowledge an AppendEntries until the whole message has arrived. At 1 Mbit/s, a message of this
+ * size takes 2 s, which is within a client's 7 s timeout.
  */
 const MAX_BYTES_PER_APPEND = 256 * 1024;
 const MAX_INFLIGHT_APPENDS = 8;

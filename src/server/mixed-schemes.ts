@@ -1,9 +1,9 @@
 /**
  * Keeps all members connected while their peer URLs change between http and https.
  *
- * A member without certificates cannot connect to one that requires them. etcd tolerates that, because one working
- * direction is enough there. To match it, an https member opens reverse connections to the http members, which send
- * their calls over them.
+ * An http member has no certificate, so it cannot connect to an https member that requires one. etcd keeps working,
+ * because it needs a connection in only one direction. RaftKV gets the same result with reverse connections: the https
+ * member opens a connection to the http member, and the http member uses that connection for its own calls.
  */
 import type { Authenticator } from "../auth/identity.ts";
 import type { Members } from "../api/members.ts";
@@ -16,8 +16,8 @@ import { msUntilNextPoll, type Clock } from "../base/clock.ts";
 
 const REVERSE_CONNECTION_CHECK_MS = 100;
 /**
- * How long an https member keeps an unused connection open for an http peer to call back on. It then opens a new one,
- * because an idle connection does not detect a reboot of the peer's machine.
+ * An unused reverse connection (see above) is replaced after this time, because an idle connection does not detect a
+ * reboot of the peer's machine.
  */
 const IDLE_REVERSE_CONNECTION_TTL_MS = 3000;
 
@@ -36,8 +36,8 @@ interface LocalMemberContext {
 }
 
 /**
- * Makes peer calls use the members' listed URLs, until `stop` is aborted. In a cluster with both schemes, https members
- * open connections on which http members can call back. Does nothing without etcd's flags.
+ * Tells the dialer to reach peers at the URLs in the member list, until `stop` is aborted. Also sets up the reverse
+ * connections that the top of this file describes. Does nothing unless the member was started with etcd's flags.
  */
 export function dialPeersAtAdvertisedUrls(member: LocalMemberContext, stop: AbortSignal): void {
   const { peerUrls } = member.authenticator.dialer;
@@ -66,11 +66,11 @@ function acceptReverseConnection(
 }
 
 function maintainReverseConnections(urls: PeerUrls, member: LocalMemberContext, stop: AbortSignal): void {
-  /** The unused reverse connections that this member has opened to http peers, each mapped to the peer's address. */
+  /** The reverse connections on which the peer has not sent anything yet, each mapped to the peer's address. */
   const open = new Map<ByteStream, string>();
   /**
-   * The addresses of the peers to which this member opens reverse connections. A peer whose listed URL changes to https
-   * stays in the set until its process stops.
+   * The addresses of the peers to which this member opens reverse connections. When a peer's listed URL changes to
+   * https, the peer keeps using http until it restarts. So it stays in the set until it closes an unused connection.
    */
   const targets = new Set<string>();
   const offer = (address: string): void => {

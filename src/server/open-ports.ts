@@ -4,9 +4,10 @@
  *
  *   waiting     The member has no usable files yet (lifecycle/steps/new-server.ts). It answers health checks and peers.
  *   starting    The member has created its services (ports.ts), and is looking for its leader.
- *   ready       The member serves clients. A member with intact files begins in this stage.
+ *   ready       The member serves clients.
  *
- * As in etcd, a client's call is queued until the member is ready, and is authorized only then.
+ * As in etcd, a client's call is queued until the member is ready, and is authorized only then. A member with intact
+ * files skips the first two stages: it is ready as soon as its ports open, even without a leader.
  */
 import { RpcServer, type GrpcListener, type RpcServerOptions } from "../api/rpc-server.ts";
 import { requireDefined } from "../base/assert.ts";
@@ -161,7 +162,7 @@ export class ListeningPort {
     return requireDefined(this.#currentServer, "the port has a server").options;
   }
 
-  /** Returns options that pass each request to the current server. */
+  /** Returns options that pass each request to the RPC server that was most recently given to `serve`. */
   #delegatingServerOptions(first: GrpcServerOptions): GrpcServerOptions {
     return {
       ...first,
@@ -190,9 +191,11 @@ export class ListeningPort {
   }
 
   /**
-   * Returns whether a call must be queued until the member is ready. Besides client calls, this applies to multiplexed
-   * streams, which carry many calls and would otherwise keep using the startup handlers. While such a stream is queued,
-   * the caller sends ordinary calls instead.
+   * Returns whether a call must be queued until the member is ready. Client calls are queued.
+   *
+   * So are multiplexed streams in the "waiting" stage. A multiplexed stream is long-lived and carries many calls. If it
+   * were accepted now, it would keep using this stage's temporary handlers after the member has started. The caller is
+   * not blocked: until the stream is accepted, it sends each call separately.
    */
   #shouldQueue(call: ServerCall, path: string): boolean {
     if (!this.isQueueingCalls) return false;

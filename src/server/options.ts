@@ -78,7 +78,10 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   readonly peerAddressOverrides: readonly PeerAddress[];
   /** The file with the cluster's shared secret. If null, the server uses the copy in its state directory (shared-secret.ts). */
   readonly secretPath: string | null;
-  /** This member's peer certificate. Its key usage determines which certificates of callers count as peer certificates. */
+  /**
+   * This member's peer certificate. `isPeerCertificate` normally requires serverAuth in a caller's extended key usage,
+   * but relaxes that rule if this certificate lacks serverAuth too.
+   */
   readonly ownCertificate: X509Certificate | null;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
@@ -91,7 +94,7 @@ interface ServerOptionsThatHaveDefaults extends PortPolicy {
   readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
   /** The bcrypt cost of new password hashes, from 4 to 31. */
   readonly bcryptCost: number;
-  /** If set, a new cluster gets the user root with this password, and enables authentication (membership/root-user.ts). */
+  /** If set, a new cluster creates the user "root" with this password, and enables authentication (membership/root-user.ts). */
   readonly rootPassword: ByteString | null;
   /** Whether the client ports refuse calls while authentication is disabled. */
   readonly requiresAuth: boolean;
@@ -162,7 +165,10 @@ export const DEFAULT_OPTIONS: ServerOptionsThatHaveDefaults = {
   watchProgressIntervalMs: undefined,
 };
 
-/** Where the peer port listens. The first host must be an address of this machine. Any other host is skipped if it is not. */
+/**
+ * Where the peer port listens. The first host must be an address of this machine. Later hosts that are not addresses of
+ * this machine are skipped.
+ */
 export interface PeerListenOptions {
   readonly hosts: readonly string[];
   readonly port: number;

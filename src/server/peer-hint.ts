@@ -19,7 +19,7 @@ interface SavedPeerAddresses {
    * name any peers.
    */
   readonly peers: readonly string[];
-  /** The last IP address of each member's host name, for a start while DNS is down. */
+  /** Maps each member's host name to its last known IP address, so that this member can start while DNS is down. */
   readonly ips: Readonly<Record<string, string>>;
 }
 
@@ -91,7 +91,8 @@ export function maintainPeerAddressFile(
   const { resolver } = dialer.network;
   const ipEntry = (address: string): (readonly [string, string])[] => {
     const { host } = splitAddress(address);
-    // Sort the IP addresses. Name servers rotate their records, which would otherwise rewrite the file again and again.
+    // Name servers rotate their records. Without sorting, the first IP address would keep changing, and each change
+    // would rewrite the `PeerAddressFile`.
     const ip = dialer.lastKnownIp(address) ?? resolver.cachedAddresses(host).toSorted()[0];
     return ip === undefined || resolver.needsNoLookup(host) ? [] : [[host, ip]];
   };

@@ -15,8 +15,8 @@ const PEER_POLL_INTERVAL_MS = 500;
 const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_OWN_IP_TIMEOUT_MS = 2000;
 /**
- * The timeout for checking that no duplicate of this member runs at its old IP address, before it announces the new
- * one. The timeout is short, because the old address may never respond.
+ * Before this member announces a new IP address, it checks that no duplicate of it runs at the old address. The timeout
+ * is short, because the old address may never respond.
  */
 const DUPLICATE_MEMBER_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */

@@ -12,7 +12,7 @@ export interface PortPolicy {
   readonly allowsRemotePlaintext: boolean;
   /**
    * Whether any client may manage the cluster while authentication is disabled. If false, a cluster with TLS allows
-   * only root to do so.
+   * that only to a client whose certificate identifies it as root.
    */
   readonly allowsAnonymousAdmin: boolean;
 }

@@ -42,9 +42,10 @@ export async function publishMemberAttributes(
 }
 
 /**
- * Logs etcd's "established TCP streaming connection" message for the first peers that respond. Bitnami's entry script
- * treats the message as proof that this member has not been removed. This function therefore first waits for a leader,
- * because no leader contacts a removed member.
+ * Logs etcd's "established TCP streaming connection" message for the first peers that respond.
+ *
+ * The entry script of Bitnami's etcd image takes this message as proof that the member has not been removed. So the
+ * message is logged only once the member has a leader, which a removed member never has.
  */
 export async function logFirstPeerConnections(
   membership: OwnMembershipDependencies,
@@ -92,7 +93,8 @@ async function publishAttributesIfNeeded({
   if (self === null || leader === null) return false;
   const description = members.attributesToPublish(self);
   if (description === null) return true;
-  // A leader publishes without an RPC, because a single member may advertise a peer URL that it cannot reach.
+  // A leader stores its own attributes (name and URLs) directly, instead of calling itself. In a one-member cluster,
+  // its advertised peer URL may be unreachable.
   if (leader === self) {
     await members.publishAttributesOrPromote(id, description);
     return false;
@@ -116,8 +118,8 @@ export async function waitUntilRemoved(
   while (!stop.aborted && !(await peersReportThisMemberRemoved(membership)))
     await waitForNextPoll(membership.clock, REMOVAL_FROM_CLUSTER_POLL_MS);
   if (stop.aborted) return;
-  // The message asks the operator to empty the whole data directory. Deleting only the `member` subdirectory, as with
-  // etcd, is not always enough: a data directory from release 0.1 has none (placeholder-db.ts).
+  // The message asks the operator to empty the whole data directory. With etcd, deleting the `member` subdirectory is
+  // enough, but data directories from release 0.1 lack that subdirectory (placeholder-db.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
     // Bitnami's entry script waits for this exact etcd message.

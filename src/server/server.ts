@@ -4,7 +4,7 @@
  *   1. Open the files (files.ts), and rebuild them if they are damaged (lifecycle/steps/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
  *   3. Build the services (services.ts).
- *   4. Replay the log, and serve on the ports (ports.ts). The ports are already open if the member had to wait for its files (open-ports.ts).
+ *   4. Replay the log, and serve on the ports (ports.ts). A bootstrap, join or repair may already have opened them (open-ports.ts).
  */
 import { resolve } from "node:path";
 import { clusterSecretPath } from "../auth/cluster-secret.ts";
@@ -183,7 +183,9 @@ export async function startServer(
     unwatchCertificates();
     // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
-      // Keep the ports open until the new leader has connected. A completed linearizable read proves that it has.
+      // After a transfer, this member needs the new leader's entries to finish its pending calls. The leader opens that
+      // connection, so keep the ports open until it has. A linearizable read waits for the new leader's first entry,
+      // and so completes only after the leader has connected.
       if (transfer.kind === "done")
         await Promise.race([node.awaitLinearizableRead(), pause(clock, WAIT_FOR_NEW_LEADER_TO_COMMIT_MS)]);
       await ports.drain();
@@ -220,8 +222,8 @@ export async function startServer(
     version: releaseVersion,
   });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
-  // The member list may show an outdated name or URLs in two cases: this member was added through etcd's API, or it
-  // published its attributes at an earlier start.
+  // Even a member with no configured name or URLs may need to publish its attributes. The member list may hold other
+  // values if the member was added through etcd's API, or if it published attributes at an earlier start.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   supervision.runUntilRestartNeeded(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
@@ -340,13 +342,18 @@ async function watchForReplacedDirectory(
     try {
       fs.throwIfDirectoryReplaced();
     } catch (error) {
-      // Ignore a failure of stat itself, because it is no evidence that the directory was replaced.
+      // "foreign" means that the directory was replaced. Any other error only means that the check itself has failed.
       if (classifyReadError(error).kind === "foreign") throw error;
     }
   }
 }
 
-/** Handles a fatal node error: marks the files as corrupt, retired or damaged if necessary, and then calls `end`. */
+/**
+ * Handles a fatal node error, and then calls `end`. Depending on the error, it first marks the member's files as:
+ * - corrupt: their data differs from the majority's, so the member must not serve;
+ * - retired: they belong to an earlier incarnation, so the member restarts and rejoins;
+ * - damaged: a file is broken or missing, so the member restarts and rebuilds it.
+ */
 function handleNodeFailure(
   failure: unknown,
   { options, log, system }: MemberComponents,
@@ -379,9 +386,9 @@ function handleNodeFailure(
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverPaths(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
-        // An open file was deleted or replaced. Check for damage before closing the storage, because closing it
-        // restores a deleted log file. If nothing is damaged, exit instead of restarting: the files may have been
-        // replaced by an older copy.
+        // An open file was deleted or replaced. Look for damage first: `storage.close` recreates a deleted log file
+        // from its open descriptor, which would hide the deletion. If the files look intact, someone may have replaced
+        // them with an older copy. A restart would serve from that copy, so exit instead.
         const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
         if (damage === null || isAlone) return failure;
       }

@@ -1,4 +1,4 @@
-/** Builds the access control and all RPC handlers, as the third stage of a start. */
+/** Builds a starting member's access control and all its RPC handlers. server.ts lists the stages of a start. */
 import { PasswordService } from "../auth/passwords.ts";
 import { throttledConnectionLogger } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -54,7 +54,7 @@ export interface ApiComponents {
   readonly seriesRecorder: TimeSeriesRecorder;
   /** Whether peers authenticate with the cluster's shared secret. */
   readonly requiresClusterSecret: boolean;
-  /** Checks that the members can still call each other after authentication is enabled. Rejects with GrpcError otherwise. */
+  /** Call before enabling authentication. Rejects with GrpcError if the members would no longer be able to call each other. */
   readonly checkPeersCanAuthenticate: () => Promise<void>;
   readonly stop: () => void;
 }
@@ -87,8 +87,8 @@ export function buildServices(server: MemberComponents, files: MemberFiles, engi
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
-    // This server's own address is checked too, because a generated secret authenticates callers only at a local
-    // address. Only a secret that the operator has configured works between machines.
+    // `configuration` includes this server, because the peers must be able to call its address too. A generated secret
+    // works only at a local address. Only a secret that the operator has configured works between machines.
     if (configuration.length > 1 && !requiresClientCertificates(options.peerListenOptions))
       await requirePeersCanAuthenticate(
         authenticator,
@@ -278,7 +278,9 @@ function nativeApiContext(
     onPeerVersionTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
       secretPath: requiresClientCertificates(options.peerListenOptions) ? "" : secretPath,
-      // Authentication by the secret is bound to a port number, so it fails through a tunnel (`peerAddressOverrides`).
+      // A caller's proof of the secret is valid only for the port number that it dialled, and a tunnel changes the
+      // port. So if this server uses tunnels (`peerAddressOverrides`), its own calls would be refused. `refusesCaller`
+      // reports a failure in either direction.
       refusesCaller:
         requiresClusterSecret &&
         (options.peerAddressOverrides.length > 0 || !authenticator.isFromServer(call)),

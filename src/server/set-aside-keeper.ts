@@ -34,7 +34,10 @@ import type { DirectoryNeedingReview } from "./recording/incidents.ts";
 import { readValueForRepair } from "../engine/kv/store/value-copy.ts";
 
 const CLEANUP_POLL_MS = 1000;
-/** The delay before the next scan if there are no set-aside files, or if the files that replaced them could not be verified. */
+/**
+ * The delay before the next scan, after a scan that found no set-aside files or could not confirm that the member's
+ * current data is intact.
+ */
 const RESCAN_DELAY_MS = 10_000;
 const RETENTION_MS = 24 * 60 * 60 * 1000;
 const MAX_RETAINED_DIRECTORIES = 2;
@@ -168,8 +171,8 @@ export class SetAsideFileCleaner {
     if (!isProven || stop.aborted) return RESCAN_DELAY_MS;
     this.#areCurrentFilesKnownIntact = !abstains;
     this.#verifiedSegments.clear();
-    // Check `mayDelete` again. Entries applied during the verification may have revealed that a directory contains
-    // writes missing from the cluster.
+    // Check `mayDelete` again, because the member kept applying entries during the verification. They may show that a
+    // set-aside directory has a diverged history, with writes that the cluster lacks.
     for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await deleteRemovedMemberFiles(fs, aside);
       else await deleteSetAsideDirectory(fs, aside, "verifiedCopy");

@@ -1,9 +1,10 @@
 /**
- * Gives a new server the cluster's shared secret (auth/cluster-secret.ts), if the servers have separate state
- * directories and no certificates.
+ * Gives a new server the cluster's shared secret (auth/cluster-secret.ts). This is for servers on one machine that have
+ * separate state directories and no certificates.
  *
- * The new server asks a member for the path of its secret file, and copies that file. File permissions therefore
- * protect the secret from other users' programs, even while authentication is disabled.
+ * The secret is never sent over a connection. The new server asks a member only for the path of its secret file, and
+ * copies the file locally. So file permissions protect the secret from other users' programs, even while authentication
+ * is disabled.
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
@@ -11,7 +12,7 @@ import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../api/peer/peer-ch
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { MemberSetupContext } from "./lifecycle/steps/new-server.ts";
 
-/** The warning is logged only once, because a joining server retries many times per second. */
+/** `fetchSecret` logs a failure only once, because a joining server retries many times per second. */
 let hasWarnedOfFailedSecretFetch = false;
 
 /**

@@ -1,4 +1,7 @@
-/** A member's interface to the operating system, apart from outgoing connections (see `Dialer`). The simulator replaces both. */
+/**
+ * A member's interface to the operating system. Outgoing connections have a separate interface, `Dialer`. The simulator
+ * has its own implementation of each.
+ */
 import { randomBytes, randomUUID } from "node:crypto";
 import { readdir, stat, statfs } from "node:fs/promises";
 import { totalmem } from "node:os";

@@ -1,13 +1,16 @@
 /**
- * How a member rejoins below cluster version 4, which has no incarnations (lifecycle/steps/rejoin.ts).
+ * How a member rejoins below cluster version 4, the version that adds incarnations (lifecycle/steps/rejoin.ts).
  *
- * All other voters must be voting, with equal configurations. M is their highest term. The new files get currentTerm = M + 1 and
- * votedFor = the member itself, and abstain until the log has an entry of term M + 1 or later.
+ * All other voters must report the same configuration, and none may be abstaining. Let M be their highest term. The
+ * member's new files get currentTerm = M + 1 and votedFor = the member itself. The member then abstains until its log
+ * has an entry of term M + 1 or later.
  *
- * Why this is safe: a candidate saves its term before it asks for votes, so the old server neither gave nor received a vote in a term
- * after M. So the leader of a later term is elected by other members alone, and has every committed entry (Raft
- * §5.4.1). This protocol has one weakness: nothing keeps
- * the old files from voting if they come back.
+ * Why this is safe:
+ * 1. Candidates and voters save a term before they exchange votes in it, and no other voter has saved a term after M.
+ * 2. So before the member lost its files, it neither gave nor received a vote in a term after M.
+ * 3. So the leader of a term after M is elected by other members alone, and has every committed entry (Raft §5.4.1).
+ *
+ * The protocol has one weakness: if the lost files turn up again, a process that starts from them can still vote.
  */
 import { isSameConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";

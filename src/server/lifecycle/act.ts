@@ -166,8 +166,9 @@ export class StartupStepRunner {
   }
 
   /**
-   * Warns that the member joins or rejoins although its flags did not ask for that. Pass null as `way` for a new
-   * learner: it is expected to have no data, so it needs no such warning.
+   * Logs up to two warnings: that the member joins or rejoins although its flags did not ask for that, and that its
+   * restore flag is ignored. A null `way` skips the first warning. Pass null for a new learner, which is expected to
+   * have no data.
    */
   #warnOfUnrequestedJoin(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, hasRestoreFlag } = this.#options;
@@ -205,8 +206,8 @@ export class StartupStepRunner {
     const { backupPath, revisionBump } = intent.origin;
     const found = (origin: ClusterTokenAndBackup): Promise<void> => {
       const id = bootstrapMemberId(intent);
-      // Pass `#createMemberFiles` as a callback, because it sets the current files aside. That must not happen until
-      // `bootstrapAlone` has opened the backup.
+      // `#createMemberFiles` sets the current files aside, which must not happen before the backup has been opened. So
+      // `bootstrapAlone` opens the backup first, and then calls `#createMemberFiles` through the callback.
       return bootstrapAlone(
         this.#member.dependenciesForStartupStep(id),
         intent.self,
@@ -269,7 +270,7 @@ export class StartupStepRunner {
     const own = requireOwnFiles(facts);
     const server = this.#member.dependenciesForStartupStep();
     const { backupPath, archive, revisionBump } = asAutoJoinIntent(facts.intent).origin;
-    // If a restore is about to replace files that are still in use, first check that the backup is readable.
+    // If a restore is about to replace the files of an active member, first check that the backup is readable.
     if (isActiveMembership(own) && backupPath !== null) {
       await this.#attemptRecoveryOrder(recoveryOrderText(facts), async () => {
         const backup = await openBackup(server, archive ?? backupPath, revisionBump, this.#options.stop);

@@ -292,9 +292,9 @@ class MemberLifecycleLoop {
   }
 
   /**
-   * Resolves to whether an empty member should retry its failed start. A retry helps if a running cluster lists the
-   * member, because that cluster may accept it later. If the failed step was neither a join nor a rejoin, the peers may
-   * be surveyed again, in case such a cluster has just become reachable.
+   * Resolves to whether an empty member should retry its failed start. A failed join or rejoin is worth retrying,
+   * because the cluster may accept the member later. After any other step, such as a bootstrap, the member decides
+   * again, in case its cluster has just become reachable. It retries only if the new decision is a different step.
    */
   async #mayRejoinLater(
     intent: ManualMembershipIntent,

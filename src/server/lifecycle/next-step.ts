@@ -81,7 +81,7 @@ function connectionFlagsFor(address: string, { tls }: Dialer): SuggestedConnecti
   return { raftkv: ["--address", address, ...files], etcdctl: [] };
 }
 
-/** Returns the operator's next step for member `id`, which has no files. */
+/** Returns advice on what the operator should do about member `id`, which has no files. */
 export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): string {
   const member = situation?.members.find((each) => each.id === id);
   if (situation === null || member === undefined) return NO_PEERS_ADVICE;
@@ -132,8 +132,8 @@ async function operatorAdviceFor(
 }
 
 /**
- * Returns whether this may be the server's first start: no flag says how to create it, and no frontend has written
- * cluster.json.
+ * Returns whether the operator may be starting a new server, and have forgotten --bootstrap or --join. A cluster.json
+ * rules that out, because it shows that a frontend has already used the directory.
  */
 function mayBeFirstStart({ options: { intent, stateDirectory }, system }: MemberComponents): boolean {
   return (

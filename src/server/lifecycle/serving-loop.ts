@@ -90,7 +90,8 @@ export class ServingLoop implements MemberLifecycleHooks {
 
   /**
    * Runs `decide` again if the opened log shows that this member is the only voter, or that its files were copied from
-   * another installation. Call it before the Raft node starts, because a sole voter elects itself at once.
+   * another deployment, such as another Kubernetes namespace. Call it before the Raft node starts, because a sole voter
+   * elects itself at once.
    */
   async confirmSafeToStartNode(): Promise<void> {
     const { options, system, log } = this.#server;
@@ -146,8 +147,10 @@ export class ServingLoop implements MemberLifecycleHooks {
     const { clock } = this.#server.system;
     const own = this.#replicaState();
     const isForced = this.#ownFiles.formerClusters.length > 0;
-    // Two kinds of member also survey addresses outside their configuration. A member of a forced cluster looks for a
-    // competing forced cluster. A sole voter looks for its real cluster, in case its files are an old copy.
+    // A member also surveys addresses outside its configuration in two cases:
+    // - Its cluster has replaced another, as with --force-new-cluster. A former peer may have forced a competing
+    //   cluster.
+    // - It is the sole voter. Its files may be an old copy, and its real cluster may have grown since.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
     const isDue = clock.nowMs() >= this.#nextSurveyAtMs || (looksFurther && isOnlyVoter(own));
     const asksPeers = own.leaderId === null || (isLeading(own) && isDue);
@@ -173,8 +176,8 @@ export class ServingLoop implements MemberLifecycleHooks {
   }
 
   /**
-   * Returns whether a survey answer shows that this member's cluster has been replaced. Also sends a Claim RPC if an
-   * unexpected server has answered at a member's address, to tell that server that this cluster lists the address.
+   * Returns whether a survey answer shows that this member's cluster has been replaced. If an unexpected server has
+   * answered at a member's address, also sends it a Claim RPC, which means "your address belongs to one of my members".
    */
   #handleSurveyAnswer(answer: SurveyAnswer): boolean {
     const { clusterId } = this.#ownFiles;

@@ -33,9 +33,9 @@ export class StartingMember {
   readonly ownAddresses: readonly string[];
   unwatchCertificates: () => void = () => {};
   /**
-   * Whether peers may read this member's files. Set while a recovery order declares this member lost. The member that
-   * forces the new cluster must compare its own log with this member's. If it runs release 0.5, it can do so only by
-   * reading the files.
+   * Whether peers may read this member's files. Set while a recovery order declares this member lost, although it is in
+   * fact running. Before the order's survivor forces a new cluster, it must compare its log with this member's. A
+   * survivor that runs release 0.5 can do so only by reading the files.
    */
   servesFilesToPeers = false;
   #id: MemberId;
@@ -78,7 +78,7 @@ export class StartingMember {
     this.#components = null;
   }
 
-  /** Returns what the steps need to create or change the files of member `id`. */
+  /** Returns what a startup step, such as a bootstrap or a join, needs to create or change the files of member `id`. */
   dependenciesForStartupStep(id: MemberId = this.#id): MemberSetupContext & MemberComponents {
     const { peerListenOptions, stateDirectory, system } = this.options;
     const fs = system.createFileSystem();

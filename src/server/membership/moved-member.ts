@@ -1,9 +1,10 @@
 /**
- * Keeps a member reachable if it was restarted at a new peer URL before "etcdctl member update".
+ * Keeps a member reachable if the operator has restarted it at a new peer URL, but has not yet run "etcdctl member
+ * update".
  *
- * In etcd it is enough that the member can connect to its peers. In RaftKV the leader opens the connection, so the
- * member reports its new URL until the cluster lists it. The peers keep that URL in memory, and use it when the listed
- * URLs fail (net/peer-urls.ts).
+ * In etcd it is enough that the member can connect to its peers. In RaftKV the leader opens the connection. So the
+ * member keeps announcing its new URL to all peers, until the member list has it. The peers keep that URL in memory,
+ * and use it when the listed URLs fail (net/peer-urls.ts).
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll } from "../../base/ask-all.ts";
@@ -18,7 +19,7 @@ import { probeMember, callMemberOnce } from "../../net/probe.ts";
 const ANNOUNCE_PEER_URL_INTERVAL_MS = 1000;
 const RPC_TIMEOUT_MS = 1000;
 
-/** Reports this member's unlisted peer URL to the others, until `stop` is aborted. */
+/** Sends this member's peer URL to the other members whenever the member list lacks it. Runs until `stop` is aborted. */
 export async function announceNewPeerUrl(
   clock: Clock,
   authenticator: Authenticator,
@@ -28,8 +29,9 @@ export async function announceNewPeerUrl(
   stop: AbortSignal,
 ): Promise<void> {
   /**
-   * The listed address at which a server with this member's id has answered. Since that address works, no new URL needs
-   * announcing. If the answer came from another process, own-address.ts stops this process as a duplicate.
+   * This member's address in the member list, once a probe has shown that the address still works. No new URL needs
+   * announcing in that case. If another process with this member's id answered the probe, own-address.ts stops this
+   * process as a duplicate.
    */
   let answeredAt: string | null = null;
   let hasWarned = false;
@@ -54,8 +56,8 @@ export async function announceNewPeerUrl(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    // Earlier releases cannot learn a peer URL through Publish. They refuse this request, because it has no member
-    // name.
+    // Earlier releases cannot learn a peer URL through Publish. The request is harmless to them: it has no member name,
+    // so they refuse it, and the refusal is ignored.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
       callMemberOnce(authenticator.privilegedDialer, address, "Publish", request, RPC_TIMEOUT_MS),

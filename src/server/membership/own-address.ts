@@ -54,7 +54,7 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
   ) {
     const { id, configuration } = node.status();
     const self = findMemberById(configuration, id);
-    // Skip a cluster of one, where a duplicate disturbs no other member.
+    // Skip a cluster of one. There, a second process with this member's id would disturb no other member.
     if (self === null || configuration.length === 1 || addresses.dialAddress(self) === confirmed) continue;
     const address = addresses.dialAddress(self);
     const found = await statusAt(member, self);
@@ -80,7 +80,7 @@ export async function watchOwnAddress(member: AddressCheckContext, stop: AbortSi
   }
 }
 
-/** Resolves to the other member whose address leads to this process; null: there is none. */
+/** Calls the address of each member in `others`. If this process itself answers, resolves to that member; else to null. */
 async function ownerOfAddress(
   member: AddressCheckContext,
   self: Member,
@@ -93,7 +93,8 @@ async function ownerOfAddress(
   )?.member;
   if (owner === undefined) return null;
   const address = addresses.advertisedAddress(owner);
-  // There is no conflict if the cluster has assigned the address to this member while it was down.
+  // The local configuration says that the address belongs to `owner`, but it may be outdated. The cluster may have
+  // reassigned the address to this member while this member was down.
   const isGiven = successfulAnswers(outcomes).some(
     (status) => findMemberById(status?.members ?? [], self.id)?.address === address,
   );

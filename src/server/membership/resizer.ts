@@ -1,6 +1,6 @@
 /**
- * Scales an --auto-join cluster to its desired size. The leader changes the membership and updates the cluster record.
- * Each member refuses clients while it joins or leaves.
+ * Scales an --auto-join cluster to its desired size. The leader changes the membership, and keeps the
+ * `PlatformClusterRecord` up to date. Each member refuses clients while it joins or leaves.
  */
 import { preventMemberIdReuse } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
@@ -59,8 +59,8 @@ export class ClusterResizer {
   readonly #formerClusterIds: readonly string[];
   #membershipRecord: OwnMembershipRecord;
   /**
-   * Callbacks that reopen the client gate, which is closed while the member joins or leaves. Each is null unless the
-   * gate was closed for that reason.
+   * A member refuses clients while it joins or leaves, and these callbacks end the refusal. The first is set only while
+   * the member is joining, and the second only while it is leaving.
    */
   #admitClientsAfterJoin: (() => void) | null = null;
   #admitClientsIfRemovalCancelled: (() => void) | null = null;
@@ -69,7 +69,7 @@ export class ClusterResizer {
   #isPlatformDown = false;
   #nextFewVotersWarningAtMs: number | null = null;
 
-  /** If the member has never served, closes the client gate until it has joined. */
+  /** A member that has never served starts by refusing clients. It admits them once it has joined the cluster. */
   constructor(
     server: MemberComponents,
     autoJoin: AutoJoinSettings,
@@ -98,8 +98,8 @@ export class ClusterResizer {
   }
 
   /**
-   * Applies the platform's desired size: resizes the cluster if this member leads, and refuses client calls if it is
-   * joining or leaving. Rejects with RaftKvError.
+   * Applies the platform's desired size. A leader resizes the cluster. A member that is joining or leaving refuses
+   * client calls. Rejects with RaftKvError.
    */
   async reconcileWithPlatform({
     platformState,
@@ -179,8 +179,8 @@ export class ClusterResizer {
   }
 
   /**
-   * Recreates the platform's cluster record if it is missing. A linearizable read first confirms that a majority
-   * follows this leader, so that a leftover volume is not recorded as the live cluster.
+   * Recreates the platform's cluster record if it is missing. A member that runs from an old volume must not record its
+   * obsolete cluster as the live one. So a linearizable read first confirms that a majority follows this leader.
    */
   async #recreateClusterRecord(): Promise<void> {
     const { clusterId } = this.#membershipRecord;
@@ -247,7 +247,8 @@ export class ClusterResizer {
   async #resize(): Promise<boolean> {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
     const listed = this.#membersForResize();
-    // Skip the Status calls to all members if no membership change would be due even with all of them caught up.
+    // `listed` assumes that every member has caught up. If even that best case calls for no change, there is no need to
+    // ask the members for their status.
     if (role !== "leader" || nextResize(listed, id, this.#lastChangeOfDesiredSize?.wanted ?? null) === null)
       return false;
     const statuses = await probeAll(
@@ -270,9 +271,10 @@ export class ClusterResizer {
     });
     const view = await this.#readPlatform();
     const change = nextResize(members, id, this.#desiredSizeOf(view));
-    // Before promoting the third voter, record on the platform that the cluster has grown. With three voters, writes
-    // can commit without the first voter. The record keeps that voter from later starting alone from an old copy of its
-    // files, which would lose those writes.
+    // With three voters, writes can commit without the member that bootstrapped the cluster. An old copy of that
+    // member's files lists it as the only voter, so a start from the copy would lose those writes. Before promoting the
+    // third voter, therefore store `grownAt` on the platform. A sole voter checks it at startup, and abandons older
+    // files.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordLogIndexOfClusterGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;

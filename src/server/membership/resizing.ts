@@ -46,7 +46,7 @@ export function shouldBeRemoved(member: MemberOrdinalAndRole, size: DesiredMembe
   );
 }
 
-/** Returns the leader's next change; null if there is none now. */
+/** Returns what the leader should do next to reach the desired size; null if there is nothing to do now. */
 export function nextResize(
   members: readonly MemberResizeStatus[],
   leaderId: MemberId,
@@ -60,7 +60,7 @@ export function nextResize(
   const mayGrow = size !== null && size > 0 && (voters.length > 1 || second !== undefined);
   if (first !== undefined && (mayGrow || voters.length === 2)) return { kind: "promote", id: first.id };
 
-  // Remove members that are down first, because removing a running one could cost the majority.
+  // Prefer to remove a member that is down or lagging. Removing a healthy member first could cost the majority.
   const [surplus] = members
     .filter(
       (member) => shouldBeRemoved(member, size) && (!member.voter || voters.length > MIN_VOTERS_FOR_REJOIN),

@@ -23,8 +23,9 @@ const AUTH_REQUIRED_MESSAGE =
   'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
 
 /**
- * Implements --require-auth: refuses clients while authentication is disabled. That can happen if the data already
- * existed, was restored, or was copied to a standby. Call this before the ports open.
+ * Implements --require-auth: refuses clients while authentication is disabled. The root password enables authentication
+ * only in an empty cluster. So authentication may be disabled if the data already existed, was restored, or was copied
+ * to a standby. Call this before the ports open.
  */
 export function refuseClientsWhileAuthDisabled(
   { options, clientGate, log }: MemberComponents,

@@ -29,8 +29,9 @@ const LEADER_POLL_MS = 50;
 interface PeerUsersReply {
   readonly isLeader: boolean;
   /**
-   * The peer's users and roles. "withheld" means that the peer has authentication enabled, but does not trust this
-   * member. null means that the peer has authentication disabled, or nothing newer.
+   * The peer's users and roles, or:
+   * - "withheld": the peer has authentication enabled, but does not trust this member with its users.
+   * - null: the peer has authentication disabled, or withholds its users but has no entries beyond those applied here.
    */
   readonly users: AuthState | "withheld" | null;
 }
@@ -45,8 +46,8 @@ export class AuthStatePoller {
   readonly #usersByPeer = new Map<MemberId, PeerUsersReply["users"]>();
   #isPollingPeers = false;
   /**
-   * An authentication state that rejects every client. Used while a peer reports that authentication is enabled, but
-   * refuses to send its users.
+   * An authentication state that rejects every client. Used while a peer's reply is "withheld". This member then knows
+   * that clients must log in, but has no current users to check them against.
    */
   #cachedDenyAllAuthState: AuthState | null = null;
 
@@ -63,14 +64,14 @@ export class AuthStatePoller {
     this.#clusterId = clusterId;
   }
 
-  /** Resolves to true once the peers have been asked for their users at startup, or to false if the member stops first. */
+  /** Resolves to true after the first attempt to fetch users and roles from the peers, or to false if the member stops first. */
   get firstPollDone(): Promise<boolean> {
     return this.#firstPollDone.promise;
   }
 
   /**
-   * Polls the other members for their users and roles until this one has caught up. Call it at the start, and whenever
-   * the member has no leader.
+   * A lagging member may have outdated users and roles. This method polls the peers for theirs, until this member has
+   * caught up with the leader. Call it at startup, and whenever the member has no leader.
    */
   pollPeersUntilCaughtUp(stop: AbortSignal): void {
     if (this.#isPollingPeers) return;
@@ -87,7 +88,8 @@ export class AuthStatePoller {
     this.#pollPeerUsers(AbortSignal.any([stop, caughtUp.signal])).catch(this.#memberComponents.exitWithError);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
       await waitForNextPoll(this.#memberComponents.system.clock, LEADER_POLL_MS);
-    // Keep the peers' users during shutdown, because the member still answers calls.
+    // During shutdown the member still answers calls, so it keeps using the users and roles that it fetched from its
+    // peers.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
     caughtUp.abort();
@@ -134,7 +136,8 @@ export class AuthStatePoller {
     if (status.clusterId !== this.#clusterId) return null;
     const isLeader = status.role === "leader";
     if (check.users !== "") return { isLeader, users: decodeAuthState(check.users, address) };
-    // Ignore `authEnabled` unless the peer's log is ahead of this member's. A lagging peer may have missed AuthDisable.
+    // A lagging peer may have missed AuthDisable. So trust `authEnabled` only if the peer has entries that this member
+    // has not applied yet.
     const mayBeAhead = status.lastLogIndex > this.#machine.appliedIndex;
     return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
   }

@@ -21,7 +21,7 @@ import { ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS } from "../../engine/node/feed/ar
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
-/** Returns the journal event for a command; null for automatic changes. */
+/** Returns the journal event for a command. Returns null for routine changes, such as an automatic compaction. */
 export function journalEventForCommand(
   command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
   members: Pick<Members, "fromEtcdMemberId">,

@@ -20,7 +20,10 @@ export class HealthChangeRecorder {
   #lastPollWallClockMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
   #diskLastFullAtMs: number | null = null;
-  /** The last seen state of each archive, by name. `sinceMs` is set to Infinity once the state has been recorded. */
+  /**
+   * The last seen state of each archive, by name, and when that state began. Once the state is in the journal,
+   * `sinceMs` becomes Infinity, so that the state is not journalled again.
+   */
   readonly #lastStateByArchive = new Map<string, { readonly cause: string; sinceMs: number }>();
 
   constructor(parts: RecorderDependencies) {

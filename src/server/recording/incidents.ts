@@ -39,11 +39,14 @@ export interface DirectoryNeedingReview {
 }
 
 export class IncidentTracker {
-  /** Lists the set-aside directories that need an operator. set-aside-keeper.ts installs it. */
+  /** Lists the set-aside directories that only an operator may delete. set-aside-keeper.ts replaces this default function. */
   directoriesNeedingReview: () => readonly DirectoryNeedingReview[] = () => [];
-  /** What the operator should do about a missing leader; null without --auto-join. */
+  /**
+   * What the operator should do about a missing leader; "" if nothing. Only --auto-join members set it; for others it
+   * is null.
+   */
   recoveryAdvice: string | null = null;
-  /** The last recovery order that this member has invalidated; "" if there is none. */
+  /** The last recovery order that this member has permanently refused because the cluster still worked; "" if there is none. */
   invalidatedRecoveryOrderText = "";
   forcedStartMarkerPath = "";
   readonly #journal: Journal;
@@ -73,13 +76,13 @@ export class IncidentTracker {
       .map(({ timeMs }) => timeMs);
   }
 
-  /** Records that a restore had no effect, because the member has rejoined its running cluster instead. */
+  /** Records that the member was told to restore a backup, but has rejoined its running cluster and uses that cluster's data. */
   recordRestoreWithoutEffect(cause: WhyRestoreHadNoEffect): void {
     this.#lastRestoreWithoutEffect = { cause, atMs: this.#system.clock.nowMs() };
     this.#journal.record({ kind: "restoreUndone", cause, text: TEXTS_FOR_RESTORE_WITHOUT_EFFECT[cause] });
   }
 
-  /** Records that another cluster lists a member at the address of this one. */
+  /** Records that another cluster has this member's address in its member list. */
   recordAddressConflict({ clusterId, id, members }: ClaimArgs): void {
     const others = members.filter((member) => member.id !== id);
     const claimedAt = others.map(({ address }) => address).join();

@@ -20,8 +20,8 @@ import { findMemberById } from "../../engine/raft/configuration.ts";
  */
 const STARTUP_OUTAGE_GRACE_MS = 10_000;
 /**
- * If a new leader never reaches a member, that member's outage is dated this long before the election. The journal then
- * lists the outage before the election.
+ * A member may already be down when a leader is elected, so the leader cannot know when the outage began. It records
+ * the election time minus this offset, so that the journal lists the outage first.
  */
 const OUTAGE_DATED_BEFORE_ELECTION_MS = 10;
 const REACHABILITY_EVENT_KINDS: ReadonlySet<string> = new Set([
@@ -62,8 +62,8 @@ export class LeadershipRecorder {
   #lastKnownLeader: { readonly id: MemberId; readonly term: Term } | null = null;
   #leaderLoss: LeaderLoss | null;
   /**
-   * This member's last election win. If the previous leader had stopped responding, `silent` maps its id to the time of
-   * the last contact.
+   * This member's last election win. `silent` is empty unless the previous leader had stopped responding. In that case,
+   * it maps the previous leader's id to the time of the last contact.
    */
   #lastElectionWon: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */

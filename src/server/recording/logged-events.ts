@@ -1,4 +1,7 @@
-/** Copies a member's logged warnings and errors into its event journal, including those without an event kind of their own. */
+/**
+ * Copies a member's logged warnings and errors into its event journal. If a log call names no event kind, a generic one
+ * is used.
+ */
 import type { Journal } from "../../api/journal/journal.ts";
 import type { EventKind } from "../../base/observability/event-kinds.ts";
 import { fieldsText, type LogFields } from "../../base/observability/log-line.ts";

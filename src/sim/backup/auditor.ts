@@ -47,12 +47,15 @@ export class RestoreAuditor {
     const state = await this.readServedState(this.#site.machines[0]);
     if (state !== null)
       this.#storeStatesOverTime.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
-    // Wait, so that the next write gets a later timestamp. A leader with a wrong clock takes timestamps from a
-    // follower's clock, which lags by one message delay.
+    // Wait, so that the next write gets a later timestamp. Timestamps can lag by one message delay, because a leader
+    // with a wrong clock uses the median of the times that the voters have reported (rule H5).
     await this.#site.sleep(MESSAGE_DELAY_MS);
   }
 
-  /** Checks that every restore either refuses, or returns the state that the cluster had at that revision or time. */
+  /**
+   * Restores the archive at various revisions and times. Each restore must either fail, or match the cluster's state
+   * back then.
+   */
   async checkRestores(archive: SimArchive): Promise<void> {
     const { random } = this.#site.environment;
     const archiveReader = archive.openCopy();
@@ -154,8 +157,8 @@ export class RestoreAuditor {
   ): Promise<void> {
     for (const { timeMs, state } of moments) {
       const restored = await this.#restoreAndVerify(archiveReader, null, { kind: "time", timeMs });
-      // If `state` was later rolled back, the backup agent may never have read its last writes. The restore may then
-      // return an earlier state.
+      // If `state` was later rolled back, the last writes that led to `state` may have vanished before the backup agent
+      // read them. The restore may then return an earlier state.
       const mayBeUnseen = present === null || statesBetween(state, present) === null;
       if (restored === null || (mayBeUnseen && statesBetween(restored, state) !== null)) continue;
       check("Restores are true", restored === state, () => {
@@ -188,9 +191,9 @@ export class RestoreAuditor {
   }
 
   /**
-   * Resolves to whether a restore of the archive contains all writes of the state `present` that were applied before
-   * `untilMs`. `ids` lists the values of --from-cluster to try, where null omits the flag. The default is null,
-   * followed by every id in the archive.
+   * Resolves to whether a restore of the archive contains every write that was applied before `untilMs`. Only the
+   * writes that led to the state `present` count. `ids` lists the values of --from-cluster to try, where null omits the
+   * flag. The default is null, followed by every id in the archive.
    */
   async archiveHasAllWritesBefore(
     archiveReader: ArchiveReadContext,

@@ -141,7 +141,7 @@ export class BackupRounds {
       this.#damageRandomObject(archive, () => archive.loseObjects([...archive.store.objects.keys()])),
     deletesRefused: (archive) => setWithUndo(archive, "objectStoreRefusesDeletes", true),
     archiveFull: (archive) => {
-      // An agent skips log entries if the archive has no free space for a base snapshot.
+      // In a full archive, the agent may drop queued log entries, to leave the space for a base snapshot.
       archive.mayHaveGap = true;
       return setWithUndo(archive.store, "isFull", true);
     },

@@ -37,7 +37,8 @@ export async function runCheckCommandAndVerifyVerdict(
     members,
     trueTimeMs(site.environment.timeline),
     await dialAndCompareMembers(members, site.authenticator.privilegedDialer, site.clock),
-    // Ignore "crashing": `check` reports the injected crashes for an hour.
+    // Ignore "crashing". The simulator crashes members on purpose, and `raftkv check` keeps reporting a crash for an
+    // hour.
   ).filter(({ kind }) => kind !== "crashing");
   site.traceOperatorAction(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
   for (const { name, gaps } of mergeArchiveStatuses(members))

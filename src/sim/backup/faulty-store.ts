@@ -24,7 +24,7 @@ export class FaultyObjectStore implements ObjectStore {
   readonly callLog: string[] = [];
   /** The share of calls that fail. Half of the failed puts and deletes take effect, and a get may fail after some chunks. */
   failureRate = 0;
-  /** Every call fails. */
+  /** If true, every call fails. */
   isDown = false;
   /** Every put fails. */
   isFull = false;

@@ -11,8 +11,8 @@ import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";
 
 /**
- * How long `raftkv check` may take to report a gap. The backup agent lists the archive four times in this period. It is
- * shorter than any retention period, so a gap cannot expire before it is reported.
+ * How long `raftkv check` may take to report a gap. The backup agent lists the archive four times within this limit.
+ * Every retention period is longer than this limit, so a gap cannot expire before it is reported.
  */
 const MAX_TIME_TO_REPORT_ARCHIVE_GAP_MS = 12_000;
 const POLL_INTERVAL_MS = 1000;

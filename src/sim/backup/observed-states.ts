@@ -12,7 +12,7 @@ import type { SimEnvironment } from "../environment.ts";
 export interface ObservedStoreState {
   readonly revision: number;
   readonly parent: ObservedStoreState | undefined;
-  /** When a member last applied this state, in virtual time. */
+  /** The last virtual time at which a member's store reached this state. */
   appliedMs: number;
 }
 

@@ -27,7 +27,7 @@ export class SimArchive {
   objectStoreRefusesDeletes = false;
   /** Stands in for the encryption key. Real encryption runs on other threads, so the simulator cannot use it. */
   encryptionKeyId = 0;
-  /** When objects were last damaged. `check` need not report the damage before the next test restore. */
+  /** When objects were last damaged. `raftkv check` need not report the damage before the next test restore. */
   damagedAtMs = -Infinity;
   /** When the last backup agent stopped. Infinity while any agent is running. */
   noAgentSinceMs = Infinity;
@@ -123,8 +123,8 @@ export class SimArchive {
   /** Simulates mounting another volume that holds `objects`. Returns the objects of the previous volume. */
   swapVolume(objects: StoredObjects): StoredObjects {
     const former = this.store.objects;
-    // Agents detect a remount by the identity of this map. Copy it, so that mounting an earlier volume again is
-    // detected too.
+    // Agents detect a remount when `store.objects` becomes a different Map instance. Always create a new Map, so that
+    // they also detect when an earlier volume is mounted again.
     this.store.objects = new Map(objects);
     this.mayHaveGap = true;
     this.recordDamage();

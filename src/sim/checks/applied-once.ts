@@ -15,7 +15,7 @@ import { check } from "./violation.ts";
 type ApplyResultKind = ApplyResult["kind"];
 
 interface FrontendSessionModel {
-  /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
+  /** For each call that took effect, maps its `routerCall` to its position among the applied calls of all frontends. */
   readonly applyOrderByCall: Map<number, number>;
   /** The lowest call number that the frontend may still retry. */
   lowestPendingCall: number;
@@ -47,9 +47,11 @@ export class ExactlyOnceChecker {
 
   /** Checks the result of the command at `index`. Called once per command, in log order, when it is first applied. */
   checkApplied(index: LogIndex, command: Command, { kind }: ApplyResult): void {
-    // For deduplication, a refused command counts as applied: a retry of the same call must not run it again.
+    // There are two kinds of deduplication, and they treat a refused command differently. The frontend's retry ids
+    // (`routed`) are used up as if it had been applied: a resend of the same call must not run it again.
     const result = kind === "refused" ? "applied" : kind;
-    // A write that an alarm refuses does not use up its client's request id: the client's retry must take effect.
+    // The client's own request id (`request`) is not used up: if the client retries in a new call, the write must take
+    // effect.
     const allowed = this.advanceAndGetAllowedResults(
       kind === "refused" ? { ...command, request: null } : command,
       result,

@@ -115,16 +115,16 @@ export class InvariantCheckers {
   }
 
   /**
-   * Records that server `id` is about to start with repaired files. Returns whether it rebuilt its damaged files, or
-   * rejoined with empty ones.
+   * Records that server `id` is about to start with repaired files. Returns "rebuilt" if it has reconstructed its
+   * damaged files, and "rejoined" if it starts over with empty ones.
    */
   recordAndClassifyRepair(
     id: MemberId,
     { hardState, snapshot, log }: RecoveredStorage,
   ): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
-    // A server that has rejoined normally abstains from elections. If the cluster has had no election yet, it is
-    // instead in term 1 with a vote for itself.
+    // After a rejoin, a server abstains from elections. The exception is a cluster that has had no election yet: there,
+    // the server is in term 1 with a vote for itself.
     const isNew =
       hardState.abstainsUntil !== null || (hardState.currentTerm === 1 && hardState.votedFor === id);
     if (isEmpty && isNew && hardState.hasLostEnd !== true) {
@@ -138,8 +138,10 @@ export class InvariantCheckers {
   }
 
   /**
-   * Returns whether the cluster has exactly one voter besides `id`, and that voter has all committed entries. No leader
-   * can then be elected without that voter, so `id` may safely keep voting after losing its log tail (rule P17).
+   * Returns whether the cluster has exactly one voter besides `id`, and that voter has all committed entries.
+   *
+   * With two voters, a candidate needs both votes, and the other voter refuses a candidate that lacks a committed
+   * entry. So `id` may safely keep voting after losing its log tail (rule P17).
    */
   #soleOtherVoterHasAllCommits(id: MemberId): boolean {
     const [other, ...more] = votersOf(this.configurationTracker.committedConfiguration).filter(

@@ -24,8 +24,9 @@ export class ClientResponseChecker {
   checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of nativePutsOf(command)) {
       const index = this.#exactlyOnceChecker.indexThatWrote(value);
-      // A call that arrives after its client gave up is reported as "repeated", even if it never took effect. No client
-      // receives that response. The linearizability check covers the responses that clients do receive.
+      // Once a client has given up on a call, the state machine stops tracking that call. If the call arrives later, it
+      // is dropped as "repeated", even if it never took effect. No client receives that response. The linearizability
+      // check covers the responses that clients do receive.
       if (index === undefined && kind === "repeated") continue;
       check("Committed before acknowledged", index !== undefined, () => {
         return `a client is told that ${key} = ${value} is written, but no server has applied it`;

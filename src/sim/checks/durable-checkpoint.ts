@@ -1,4 +1,4 @@
-/** Reads a server's checkpoint and its segments as a start after a power loss would. */
+/** Reads a server's checkpoint and its segments, in the state in which the server would find them after a power loss. */
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { loadCheckpoint } from "../../engine/storage/snapshot/checkpoint-loading.ts";

@@ -9,7 +9,7 @@ import { check } from "./violation.ts";
 
 /** Which entries a disk holds. */
 interface DiskContent {
-  /** The term of each entry from index 1, including entries that were compacted away. */
+  /** `entryTerms[i]` is the term of entry i + 1. Includes entries that were compacted away. */
   readonly entryTerms: readonly Term[];
   /** A durable snapshot contains the entries up to this index. */
   readonly snapshotIndex: LogIndex;
@@ -63,7 +63,10 @@ export class ExpectedDisk {
     return this.#entryTerms.length;
   }
 
-  /** The term of the last durable entry: 0 if only a snapshot contains it. */
+  /**
+   * The term of the last durable entry. UNKNOWN_TERM (0) if the entry came in a snapshot, whose terms this model does
+   * not track.
+   */
   get lastTerm(): Term {
     return this.#entryTerms.at(-1) ?? 0;
   }
@@ -137,8 +140,9 @@ export class ExpectedDisk {
   }
 
   /**
-   * Records that a snapshot replaces the log. If the log lacks the snapshot's last entry, the entries after the
-   * previous snapshot may never have been committed, so their terms become unknown.
+   * Records that a snapshot replaces the log. If the log lacks the snapshot's last entry, the log's entries after the
+   * previous snapshot might be uncommitted. The new snapshot could hold different entries at those indexes, so their
+   * terms are recorded as unknown.
    */
   #replaceBySnapshot({ index, term }: LogPosition): void {
     this.#truncate(this.termAt(index) === term ? index : Math.min(index, this.#snapshotIndex));
@@ -241,8 +245,8 @@ export class ExpectedDisk {
   }
 
   /**
-   * Returns whether the server abstains from elections until its log is as up to date as before. That allows it to
-   * truncate a damaged log tail (rule P17).
+   * Returns whether the server abstains from elections until its log has again reached its last durable entry. Only
+   * then may it truncate a damaged log tail (rule P17).
    */
   #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;

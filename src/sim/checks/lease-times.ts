@@ -12,7 +12,7 @@ import { check } from "./violation.ts";
 /** The clock of a leader may run 10 % fast. */
 const MAX_CLOCK_RATE = 1.1;
 
-/** A point in the run, as virtual time and as revision. */
+/** A moment in the run: the virtual time, and the store's revision at that time. */
 export interface TimeAndRevision {
   readonly atUs: number;
   readonly revision: Revision;
@@ -67,8 +67,8 @@ export class LeaseChecker {
     }
     const life = command.kind === "revokeLease" ? this.#lifetimesOf(command.lease).at(-1) : undefined;
     if (command.kind !== "revokeLease" || life === undefined) return;
-    // Only a revocation that a client requested has request ids in `routed`. Otherwise the leader has expired the
-    // lease.
+    // A client's revocation has retry ids in `routed`. A revocation without them comes from the leader, when the lease
+    // expires.
     life.endedAt = { ...moment, hasExpired: command.routed === null };
     this.#checkExpiry(command.lease, life);
   }

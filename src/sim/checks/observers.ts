@@ -285,7 +285,7 @@ export interface ObservedServer {
   readonly id: MemberId;
   /** The server's Raft node; null while the server is down. */
   readonly node: ObservedNode | null;
-  /** The node no longer handles messages. */
+  /** Whether the node has stopped handling messages. */
   readonly isStopping: boolean;
 }
 
@@ -333,11 +333,12 @@ function termToAdoptFromReply(reply: PeerReply | null): Term {
     case "timeoutNowReply":
       return reply.term;
     case "requestVoteReply":
-      // A granted pre-vote echoes the candidate's proposed term, which the candidate has not entered yet.
+      // A granted vote never raises the candidate's term. A granted pre-vote does carry a higher term, but that is only
+      // an echo of the term that the candidate proposed.
       return reply.voteGranted ? 0 : reply.term;
     default:
-      // Other replies require no immediate term change. The Raft core handles the reply to a snapshot chunk
-      // asynchronously.
+      // No other reply must change the term at once. That includes the reply to a snapshot chunk, which reaches the
+      // Raft core only later.
       return 0;
   }
 }

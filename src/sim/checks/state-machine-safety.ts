@@ -53,7 +53,7 @@ export class StateMachineSafetyChecker {
     return machine;
   }
 
-  /** Checks that the entry which server `id` commits equals `known`, which another server committed at the same index. */
+  /** Server `id` commits `entry`, and another server has committed `known` at the same index. Checks that the two are equal. */
   checkSameEntry(id: MemberId, entry: Entry, known: Entry): void {
     const { index, term } = entry;
     check("State Machine Safety", known.term === term && haveSamePayload(known, entry), () => {
@@ -82,7 +82,7 @@ export class StateMachineSafetyChecker {
     return stateDigest(state, this.#lostResponseIndexes);
   }
 
-  /** Checks that a snapshot which server `id` took or installed equals the replay of the log. */
+  /** `state` comes from a snapshot taken or installed by server `id`. Checks that a replay of the log gives the same state. */
   checkState(id: MemberId, state: KvState): void {
     const index = state.appliedIndex;
     check(

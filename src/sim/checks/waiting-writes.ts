@@ -55,8 +55,9 @@ export function installResendCheck(
       check("Pending requests are answered", own.state !== "leftBehind", () => {
         return `server ${serverId} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.lastAttemptAtMs)} ms, while later writes were applied`;
       });
-      // Ignore writes from a frontend. They may have reached the log earlier through another member, so their success
-      // does not show that this member's older writes were lost.
+      // If a newer write is applied while an older one still waits, the older one was lost (see the top of this file).
+      // That does not follow if the newer write is from a frontend, because it may have reached the log earlier through
+      // another member.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
         if (each.state === "sent" && each.lastAttemptAtMs + linkTimeoutMs + 1 < beganMs)

@@ -6,7 +6,10 @@ import type { SimServer } from "../world/server.ts";
 import { areFilesValid, runSynchronously, segmentFilePaths } from "./file-damage.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
+/**
+ * The time allowed for a repair. It covers waiting for the next background scan for damage, the scan itself, and a
+ * checkpoint.
+ */
 const REPAIR_TIMEOUT_US = 30_000_000;
 const POLL_INTERVAL_US = 1_000_000;
 

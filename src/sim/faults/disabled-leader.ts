@@ -1,7 +1,7 @@
 import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** The time within which a leader with a partial network failure must step down: five seconds on the slowest clock. */
+/** A leader with a partial network failure must step down within five seconds. The extra 10 % allows for a slow clock. */
 const STEP_DOWN_TIMEOUT_US = 5_500_000;
 
 /**
@@ -10,8 +10,8 @@ const STEP_DOWN_TIMEOUT_US = 5_500_000;
  */
 export function partiallyIsolateLeader(healed: HealedCluster): void {
   const { network, random } = healed.cluster;
-  // Wait for the cool-down between voluntary step-downs to end. The leader may have stepped down during the random
-  // faults.
+  // A member does not step down voluntarily twice in quick succession. The current leader may have stepped down and
+  // been re-elected during the random faults, so wait for that cool-down to end.
   healed.runFor(STEP_DOWN_TIMEOUT_US);
   const picked = healed.pickFollower();
   if (picked === null) return;

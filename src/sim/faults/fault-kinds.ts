@@ -26,7 +26,7 @@ export const RANDOM_FAULTS = [
   "crashPoint",
   "bitFlip",
   "truncation",
-  /** The last writes to the log are lost, although they were synced. A server cannot notice that. */
+  /** The last synced writes to the log are lost. A server cannot always notice that, because its end mark may lag. */
   "logEndLost",
   "diskLost",
   "diskFull",
@@ -174,7 +174,7 @@ export const TAKEOVER_FAULTS = [
   "fenceOutOfSight",
   "sourceLost",
 ] as const;
-/** If the settings enable one of these faults, the run tests a standby cluster and injects only these. */
+/** If the settings enable any fault in this list, the run tests a standby cluster, and injects no fault from outside the list. */
 export const STANDBY_FAULTS = [...STANDBY_REPLICATION_FAULTS, ...TAKEOVER_FAULTS] as const;
 /** The faults of outages/network-faults.ts. If the settings enable one, the run injects only these faults. */
 export const NETWORK_FAULTS = [
@@ -276,13 +276,13 @@ export const FAULT_KINDS = [
   "readdedOldFiles",
   "readdedNewFiles",
   "removedWhileDown",
-  /** A server whose damaged files had been replaced was removed. */
+  /** A server got new files because its old ones were damaged, and was later removed from the cluster. */
   "replacedRemoved",
   /** Two consecutive membership changes were made in different terms. */
   "changeNextLeader",
   "transferDone",
   "transferFailed",
-  /** A leader that was stopped transferred leadership first. */
+  /** A leader transferred leadership while it was shutting down. */
   "transferOnStop",
   /** A write was refused because it exceeded a quota, or because a rate limit delayed it until its deadline. */
   "refusedByQuota",
@@ -323,7 +323,7 @@ export const FAULT_PAIRS_TO_COVER: readonly FaultPair[] = FAULT_KINDS_FOR_PAIRWI
  */
 const FAULT_OVERLAP_WINDOW_US = 500_000;
 
-/** Counts how often each kind happened, and notes which ones happened together. */
+/** Counts how often each `FaultKind` happened, and notes which kinds happened together. */
 export class FaultCounter {
   readonly #timeline: Pick<Timeline, "nowUs">;
   readonly #counts = new Map<FaultKind, number>();

@@ -61,8 +61,8 @@ export const flipBitAtLogEnd: DamageInjector = (parts) => {
 };
 
 /**
- * Truncates a random file. Spares the last log file, because a server cannot notice its truncation; `loseLogTail` covers
- * that case.
+ * Truncates a random file other than the last log file. A server cannot always notice a truncation of the last log
+ * file, because its end mark may lag after a power loss. That case is a separate fault, `loseLogTail`.
  */
 export const truncateFile: DamageInjector = (parts) =>
   changeFile(
@@ -162,8 +162,9 @@ function removeFile(parts: DamageTarget, path: string | null): string | null {
 }
 
 /**
- * Rolls the state file back to before the last log file was created. Does nothing unless the log ends with an entry of
- * the current term, because the server could not detect the rollback otherwise.
+ * Rolls the state file back, so that it no longer lists the last log file. Does nothing unless that log file ends with
+ * an entry of the current term. With only older entries, the unlisted file would look like a leftover of an interrupted
+ * truncation, and would not reveal the rollback.
  */
 export const restoreOldStateFile: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
@@ -211,8 +212,9 @@ function lastLogFilePath(parts: DamageTarget): string | null {
 
 /**
  * Picks a file to damage: the snapshot, a segment file, a log file or the state file. Returns null if there is none.
- * Spares log files after the last one that the state file names, because they are the only evidence that the state file
- * is an outdated copy.
+ *
+ * Never picks a log file that is newer than those listed in the state file. After `restoreOldStateFile`, that log file
+ * is the only evidence that the state file is outdated.
  */
 function pickFile(parts: DamageTarget, isAllowed: (name: string) => boolean): string | null {
   const { disk, serverId, random } = parts;
@@ -266,8 +268,8 @@ function withFlippedBit(bytes: Uint8Array, at: number, bit: number): FileChange 
 
 /**
  * Returns whether flipping a bit at offset `at` would make a log file's last record look like a torn write
- * (storage/log/log-file.ts). That happens when two flips together damage both the record's content and its terminator.
- * Such losses are tested by `loseLogTail` instead.
+ * (storage/log/log-file.ts). A record looks torn if both its content and its terminator are damaged. So this happens if
+ * an earlier flip has hit one of the two, and this flip hits the other. `loseLogTail` tests that kind of loss instead.
  */
 function wouldBitFlipLookLikeTornWrite(bytes: Buffer, at: number): boolean {
   const last = bytes.length - 1;

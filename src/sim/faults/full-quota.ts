@@ -10,7 +10,7 @@ import { CONVERGENCE_TIMEOUT_US, type HealedCluster } from "./healed-cluster.ts"
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const VALUE_BYTES = 400;
-/** The free space under the quota when the phase begins. */
+/** `fillQuota` sets the quota this far above the store's current size. */
 const FREE_QUOTA_BYTES = 3 * VALUE_BYTES;
 const REVISIONS_PER_QUOTA_TEST = 8;
 
@@ -30,7 +30,7 @@ export function fillQuota(healed: HealedCluster): void {
   const commit = (content: CommandContent): unknown =>
     healed.runUntilSettled(leader.node.execute({ ...content, request: null, routed: null }));
   // Stamps (the time and author of each revision) are stored in blocks. If a block filled up during this test, storing
-  // it could exhaust the quota. So first write until the current block has room for all of the test's revisions.
+  // it could exhaust the quota. So if the current block is nearly full, first write until a new block begins.
   while (blockStartOf(model.revision + REVISIONS_PER_QUOTA_TEST) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });

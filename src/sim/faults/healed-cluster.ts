@@ -17,7 +17,7 @@ import type { RandomFaults } from "./random-faults.ts";
 
 /** The time within which a healthy cluster must converge: twenty election timeouts. */
 export const CONVERGENCE_TIMEOUT_US = 20 * 300_000;
-/** The longest wait for a repair that need not succeed. Longer waits could use up all events that a run may have. */
+/** The longest wait for a repair that need not succeed. Longer waits could exceed the simulator's limit on events per run. */
 const BEST_EFFORT_REPAIR_TIMEOUT_US = 120_000_000;
 /** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
 const DISK_OPS_PER_LOG_FILE = 9;
@@ -42,7 +42,10 @@ export interface ServerWithNode {
   readonly node: Node;
 }
 
-/** Drives the cluster after the random faults end. It must converge soon, and again after each targeted fault. */
+/**
+ * Drives the cluster after the random faults have ended. Checks that the cluster converges in time, both at that point
+ * and after each targeted fault.
+ */
 export class HealedCluster {
   readonly #parts: HealedClusterDependencies;
 
@@ -68,7 +71,7 @@ export class HealedCluster {
     randomFaults.stopAndHeal();
   }
 
-  /** Repairs what the faults broke. Throws a Violation if the servers do not agree soon. */
+  /** Repairs what the faults broke. Throws a Violation if the servers do not converge to the same state before the timeout. */
   convergeAndRepairMembers(): void {
     this.runUntilConverged("after healing");
     this.clearNoSpaceAlarms();
@@ -106,8 +109,9 @@ export class HealedCluster {
   }
 
   /**
-   * Makes each member that refused to start with damaged files rebuild them or rejoin. Success is required only if all
-   * other voters are running, because below cluster version 4 two damaged members block each other.
+   * Repairs each member that has refused to start because its files are damaged. The member either rebuilds its files
+   * or rejoins. Success is required only if all other voters are running, because below cluster version 4 two damaged
+   * members block each other.
    */
   repairDamagedMembers(): void {
     for (const { id } of this.configuration) {
@@ -132,7 +136,10 @@ export class HealedCluster {
     }
   }
 
-  /** Removes the members that cannot start because their files were deleted while they were being added. */
+  /**
+   * A server's files may be deleted while the server is being added to the cluster. It cannot start, so this method
+   * removes it.
+   */
   #removeMembersWithoutFiles(): void {
     for (const server of this.cluster.servers) {
       const isMember = this.configuration.some(({ id }) => id === server.id);

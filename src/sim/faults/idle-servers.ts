@@ -29,7 +29,7 @@ import { commitAtLeader } from "./targeted/limits.ts";
 /** How long the cluster may settle between attempts: several election timeouts. */
 const SETTLE_TIME_US = 1_200_000;
 /**
- * The most rounds of snapshots that the log may need to shrink. One may not be enough, because the leader cannot
+ * The log must shrink within this many rounds of snapshots. One round may not be enough, because the leader cannot
  * compact its log while it sends a snapshot to a dead follower. It abandons that transfer within this many rounds.
  */
 const MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS = 6;
@@ -95,7 +95,7 @@ function checkLogLengths(healed: HealedCluster): void {
     });
   let areShort = false;
   for (let round = 0; round < MAX_SNAPSHOTS_UNTIL_LOG_SHRINKS && !areShort; round += 1) {
-    // Write an entry first, because otherwise there is nothing new to snapshot.
+    // Write an entry, so that the snapshots below have something new to include.
     const value = `end-${round}`;
     void leader.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
     healed.runFor(SETTLE_TIME_US);
@@ -151,7 +151,8 @@ function checkNoLeakedFiles(healed: HealedCluster): void {
     });
   let needless = retryUntilNoProblems(healed, findNeedless);
   if (needless.length > 0 && transfers > 0) {
-    // A snapshot transfer to a stopped follower keeps its segment files until it times out, so wait for that timeout.
+    // While the leader sends a snapshot, it keeps the snapshot's segment files. If the follower has stopped, the
+    // transfer ends only by a timeout, so wait for that timeout.
     healed.runFor(MAX_FOLLOWER_SILENCE_MS * 1000);
     needless = retryUntilNoProblems(healed, findNeedless);
   }
@@ -178,7 +179,8 @@ function checkHistoryLimits(healed: HealedCluster): void {
     });
   let areShort = tooLong().length === 0;
   for (let attempt = 0; attempt < MAX_LEAK_CHECK_ATTEMPTS && !areShort; attempt += 1) {
-    // Write once more: if a compaction ran during a snapshot, only the next write frees its memory.
+    // Write once more. If a compaction ran during a snapshot, the compacted history stays in memory until the next
+    // write.
     void healed.leader?.node.execute(createPut(`history ${attempt}`));
     areShort = healed.runUntil(CONVERGENCE_TIMEOUT_US, () => tooLong().length === 0);
   }
@@ -215,8 +217,10 @@ function checkQueueCapacity(healed: HealedCluster): void {
 
 /**
  * Calls `find` until it reports no problems or the attempts run out, and returns its last result. Problems can be
- * temporary, for example while a lease expires or a snapshot is due. Attempts are not counted while the stores keep
- * shrinking, because garbage collection on a nearly full disk needs many checkpoints.
+ * temporary, for example while a lease expires or a snapshot is due.
+ *
+ * On a nearly full disk, garbage collection frees only a little space with each checkpoint, and can take long. So an
+ * attempt does not count toward the limit if the stores have shrunk since the earlier attempts.
  */
 function retryUntilNoProblems(
   healed: HealedCluster,
@@ -258,7 +262,8 @@ function findWriteQueueProblems(healed: HealedCluster, attempt: number): readonl
   if (leader === null) return [];
   const { maxPendingBytes } = SIM_QUEUE_LIMITS;
   const small = createPut(`small ${attempt}`);
-  // The large value fills a snapshot section, so that later snapshots test data that spans several sections.
+  // The large value has a second purpose. It takes up a whole section (one line of JSON) in a snapshot, so later
+  // snapshots have to split their data over several sections.
   const large = createPutOfEncodedSize(maxPendingBytes - encodeCommand(small).length, attempt);
   const puts = [small, large, createPut(`too much ${attempt}`)].map((put) => leader.node.execute(put));
   const outcomes = (healed.runUntilSettled(Promise.all(puts)) ?? []).map(({ kind }) => kind);

@@ -40,7 +40,10 @@ const RETRYABLE_REFUSALS: ReadonlySet<MembershipChangeRefusal> = new Set([
   "transferring",
   "notCaughtUp",
 ]);
-/** The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses. */
+/**
+ * The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses,
+ * and "reincarnate" because a rejoining member requests it, not an operator.
+ */
 type MembershipChange = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
 /** For each kind of change, the refusal which means that the change has already been made. */
 const ALREADY_DONE_REFUSALS: Readonly<Record<MembershipChange["kind"], MembershipChangeRefusal>> = {
@@ -158,7 +161,7 @@ export class MembershipActions {
     const { id, state } = server;
     const needsNewFiles = state.kind === "empty" || state.kind === "refused" || random.chance(0.5);
     if (needsNewFiles && !(await this.#tryRecreateFilesOfRemovedServer(server))) return;
-    // Sometimes the new member does not run.
+    // In 10 % of cases, do not start the server, to test adding a member that is down.
     if (!random.chance(0.1)) server.start();
     const isFirstMember =
       findMemberById(checks.configurationTracker.committedConfigurationAt(0), id) !== null;

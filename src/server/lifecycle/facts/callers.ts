@@ -1,9 +1,9 @@
 /**
  * Tracks the calls that this process receives from existing clusters (rule P19).
  *
- * A member's flags may name none of its current peers, so the cluster has to find the member. The cluster calls the
- * member's address, and may reach a server that is empty or belongs to another cluster. It then sends that server a
- * membership notice: the Claim RPC, which means "this address is one of my members".
+ * A member cannot find its cluster if all the peers in its flags have since left. But the cluster's leader still calls
+ * the member's address. If the server at that address is empty or belongs to another cluster, the leader sends it the
+ * Claim RPC. A Claim carries the cluster's member list, and means "your address belongs to one of my members".
  */
 import type { ClaimArgs } from "../../../../proto/raft.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
@@ -23,15 +23,15 @@ import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { Intent } from "../model/intent.ts";
 
 /**
- * How long to wait for a membership notice (Claim RPC) after an unknown cluster has sent a Raft message. A leader sends
- * the notice every five seconds, but releases before 0.4 never send it.
+ * A Raft message from an unknown cluster blocks a bootstrap for this long, so that the cluster has time to send a Claim
+ * RPC. A leader sends a Claim every five seconds, but releases before 0.4 never send one.
  */
 const MAX_WAIT_FOR_CLAIM_RPC_MS = 12_000;
 
 export class IncomingClusterCalls {
   /**
-   * Counts the calls that may change how this member starts: accepted Claim RPCs, and Raft messages from any cluster
-   * other than the last one that sent a Claim.
+   * Counts accepted Claim RPCs (see the top of this file) and Raft messages. Raft messages from the cluster that sent
+   * the latest Claim are not counted, because that cluster is already known.
    */
   countOfCallsAffectingStartup = 0;
   readonly #clock: Clock;
@@ -55,9 +55,9 @@ export class IncomingClusterCalls {
    * Returns the id of a cluster that has sent Raft messages here but no member list (Claim RPC) yet, or null. This
    * server may belong to that cluster, so it must not bootstrap a new one.
    *
-   * The messages may have been misdirected by stale DNS, so they normally count only for MAX_WAIT_FOR_CLAIM_RPC_MS.
-   * They count indefinitely if this server is about to restore a backup as a one-member cluster. The restored cluster
-   * would keep serving even if the existing cluster called again.
+   * Stale DNS may have misdirected the messages, so the block normally ends MAX_WAIT_FOR_CLAIM_RPC_MS after the last
+   * one. The block has no time limit if this server is about to restore a backup as a one-member cluster. A mistake
+   * would not correct itself in that case, because a restored cluster does not stop when a Claim arrives later.
    */
   idOfClusterThatBlocksBootstrap(intent: Intent): string | null {
     const call = this.#lastRaftMessageArrival;

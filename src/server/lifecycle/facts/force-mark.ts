@@ -6,8 +6,9 @@
  * (rule B6). An empty marker file records a start with the flag, and is synced before the server serves. A start
  * without the flag deletes the file.
  *
- * If the flag is refused, the file holds the reason, and later starts refuse the flag too. Otherwise an automatic
- * restart would force a new cluster as soon as the other members were down.
+ * A member refuses the flag if forcing is unsafe, for example because its cluster still has a leader (force-guard.ts).
+ * The member saves the reason in the marker file, so that later starts refuse the flag too. Without the saved reason,
+ * an automatic restart would force a new cluster as soon as the other members were down.
  */
 import { dirname } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -66,8 +67,8 @@ export class ForcedStartMarker {
   }
 
   /**
-   * Ignores --force-new-cluster on a member that has no data yet. The marker is still written, so that the flag is also
-   * ignored at the next restart, when there is data. Rejects if the flag was refused at an earlier start.
+   * Ignores --force-new-cluster on a member that has no data yet. Still writes the marker file at `path`, so that the
+   * flag is also ignored at the next restart, when there is data. Rejects if the flag was refused at an earlier start.
    */
   async ignoreFlagAtFirstStart(log: Logger): Promise<void> {
     await this.throwIfRefusedBefore();
@@ -83,8 +84,8 @@ export class ForcedStartMarker {
   }
 
   /**
-   * Deletes the marker file. The caller must hold the member's lock. Otherwise a second process could delete the marker
-   * even though its own start fails.
+   * Deletes the marker file. Call this only while holding the member's lock. A duplicate process that fails to get the
+   * lock must not delete the marker of the running member.
    */
   async clear(): Promise<void> {
     if (!this.#fs.exists(this.path)) return;

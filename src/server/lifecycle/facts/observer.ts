@@ -35,7 +35,7 @@ import type { IncomingClusterCalls } from "./callers.ts";
 import { type SurveyQuery, type SurveyDependencies, surveyPeers } from "./survey.ts";
 
 const SURVEY_TIMEOUT_MS = 2000;
-/** The timeout for reading the platform (Kubernetes). A member with files must be able to start and stop without it. */
+/** Reads of the platform (Kubernetes) time out, so that a member with files can start and stop while the platform is down. */
 const PLATFORM_TIMEOUT_MS = 3000;
 const UNCACHED_READ: PlatformReadOptions = { maxCacheAgeMs: 0 };
 
@@ -106,8 +106,9 @@ export class StartupFactCollector {
       startupWaitedMs: nowMs - (this.#startupWaitBeganAtMs ?? nowMs),
       leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
-    // A serving member forgets a Claim RPC after one decision. If the other cluster still lists this address as its
-    // member, it will send the RPC again.
+    // `ownAddressInOtherCluster` is set when another cluster reports that it lists this address (the Claim RPC). A
+    // serving member uses that report for only one decision. If the conflict persists, the other cluster reports it
+    // again.
     if (local.kind === "files" && local.startupPhase === "serving")
       this.#rememberedFacts = { ...this.#rememberedFacts, ownAddressInOtherCluster: null };
     return { step: decide(facts), facts };
@@ -151,8 +152,8 @@ export class StartupFactCollector {
       ...changes,
     });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isOwnRemovalConfirmed: false };
-    // On a platform, a peer that is really empty always reports `waitingAt`. A peer that looks empty but lacks that
-    // field is still converting etcd's files.
+    // On a platform, an empty peer always includes its own address in its status, as `waitingAt`. A peer that looks
+    // empty but omits that field is still converting etcd's files.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;
@@ -204,8 +205,8 @@ export class StartupFactCollector {
   }
 
   /**
-   * Resolves to whether this member was removed from its cluster. Only a leader that a majority confirms is trusted,
-   * because a deposed leader may have an outdated member list, and an uncommitted removal can be undone.
+   * Resolves to whether this member was removed from its cluster. The leader must first confirm its leadership with a
+   * majority, because a deposed leader may have an outdated member list, and an uncommitted removal can be undone.
    */
   async #isOwnRemovalConfirmed(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
     const cluster = groupPeersByCluster(peers).find(({ clusterId }) => clusterId === local.clusterId);

@@ -1,12 +1,15 @@
 /**
  * Stores the membership status of a member with --auto-join, and sets aside the files that it no longer uses.
  *
- *   raftkv-standing.json          a `OwnMembershipRecord`. It counts only for the files that it names
- *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here
- *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
+ *   raftkv-standing.json         an `OwnMembershipRecord`. It is ignored unless its cluster id and member id match
+ *                                the member's current files
+ *   raftkv-removed-CLUSTER-N/    the files of a removed member. set-aside-keeper.ts deletes them after the member
+ *                                has joined CLUSTER again
+ *   raftkv-replaced-CLUSTER-N/   any other files. They may have the last copy of writes, so only an operator
+ *                                deletes them
  *
- * Both kinds of directory have the layout of a data directory. The name ends with ".tmp" until all files have been moved,
- * so that the next start can finish an interrupted move.
+ * Both kinds of directory have the layout of a data directory. The name ends with ".tmp" until all files have been
+ * moved, so that the next start can finish an interrupted move.
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {

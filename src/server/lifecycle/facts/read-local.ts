@@ -2,14 +2,15 @@
  * Reads a member's directory with all its marker files. Changes nothing.
  *
  *   raftkv-standing.json      how the files relate to their cluster (own-files.ts)
- *   raftkv-refused-order      the last recovery order that this member has invalidated, if there is no cluster record
+ *   raftkv-refused-order      the last recovery order that this member has invalidated, unless the platform stores it
  *   server_N.forced           the previous start was told to force a cluster (force-mark.ts)
  *   server_N/damage-found     a running member has found damage
  *   server_N/retired          the member has rejoined with other files
  *   server_N/other-history    these files have diverged from the running cluster. The file has the reason, or is empty
  *   server_N/claimed          another cluster lists this address
  *
- * server_N/corrupt makes every reader of the data fail, so it shows as damage that is beyond repair.
+ * The marker server_N/corrupt is not checked here. While it exists, every attempt to load the data fails, and the
+ * member treats that failure as damage beyond repair.
  */
 import { RaftKvError, raftKvErrorOrRethrow } from "../../../base/errors.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -122,8 +123,8 @@ export async function readTextOrEmpty(fs: FileSystem, path: string): Promise<str
 }
 
 /**
- * Finds the log's end by reading all files, as --force-new-cluster would. Rejects with RaftKvError for failures other
- * than damage.
+ * Finds the log's end by reading all of the member's files. Resolves to "unreadable" if they are so damaged that even
+ * --force-new-cluster could not use them. Rejects with RaftKvError for failures other than damage.
  */
 export async function readLogSummary(
   { fs, stateDirectory }: StateLocation,

@@ -36,8 +36,9 @@ import {
 const MAX_CONNECTION_REFUSAL_DELAY_MS = 900;
 
 /**
- * The names of two virtual files that peers read through the ReadFile RPC: the `ReplicaState` of a waiting member, and
- * the `ForcedStartAnnouncement` of a member that is forcing a new cluster.
+ * Two file names for the ReadFile RPC that do not exist on disk. Under the first name, a member that is waiting to
+ * start sends its `ReplicaState`. Under the second, a member that is forcing a new cluster sends its
+ * `ForcedStartAnnouncement`.
  */
 export const REPLICA_STATE_FILE = "waiting-holder";
 export const FORCED_START_ANNOUNCEMENT_FILE = "force-intent";
@@ -55,25 +56,22 @@ export interface SurveyDependencies {
 
 export interface SurveyQuery {
   readonly contacts?: readonly string[];
-  /** Members of the cluster, which are asked besides `contacts`. */
+  /** Known members of the cluster. The survey starts with these members, and with the extra addresses in `contacts`. */
   readonly members?: Configuration;
   /** The id of the cluster that the surveying member belongs to or wants to join; "" if unknown. */
   readonly clusterId: string;
   /** The caller's member id, which the survey skips. */
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
-  /**
-   * Other addresses of the surveying member. The survey ignores a cluster as unrelated if it recognises none of the
-   * addresses in that cluster's member list. It recognises these aliases too.
-   */
+  /** Other addresses of the surveying member. A peer whose member list contains one of them is not dismissed as unrelated. */
   readonly aliases?: readonly string[];
   readonly timeoutMs: number;
   /**
    * What the survey asks of each peer:
-   *   status     only its status
-   *   logs       also the end of its log, if it is not serving
-   *   patiently  like logs, but retries until the timeout: the peer may be paused, or its machine busy
-   *   votes      also its state file; only voters are asked
+   *   "status"     the status only
+   *   "logs"       the status, or the end of the peer's log if the peer is not serving
+   *   "patiently"  the same as "logs", but with retries until the timeout, because the peer may be paused or busy
+   *   "votes"      the status and the state file; only voters are asked
    */
   readonly detailLevel: "status" | "logs" | "patiently" | "votes";
   /** Called with each answer as it arrives. If it returns true, the survey does not wait for the remaining answers. */
@@ -150,9 +148,10 @@ async function surveyPeer(
     typeof reply === "string"
       ? await peerStateFromFiles(remote.source, query, reply)
       : await peerStateFromStatus(authenticator, remote.source, query, address, reply);
-  // Ignore a peer if its member list contains no address that this member knows. Such a peer may belong to an unrelated
-  // cluster that was reached through stale DNS. Or, if this member's files are a copy, it may belong to the cluster
-  // from which they were copied.
+  // A peer whose member list contains no known address is ignored in two cases:
+  // - The peer has a different cluster id. Stale DNS may have led to an unrelated cluster.
+  // - The query has `ownAddress`, as it does with --auto-join. Even an equal cluster id is no proof here, because this
+  //   member's files may have been copied from the peer's cluster.
   const mustListKnown =
     query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
   const isUnrelated = found.kind === "holder" && mustListKnown && hasNoMemberAt(found, known);
@@ -207,8 +206,8 @@ async function peerStateFromStatus(
 }
 
 /**
- * Reads a peer's state through the ReadFile RPC after its status request has failed. A member that has data but is
- * still waiting to start answers ReadFile, but no status request.
+ * Reads a peer's state through the ReadFile RPC, after a status request to the peer has failed. A peer that has data
+ * but is still waiting to start rejects status requests, yet serves ReadFile.
  */
 async function peerStateFromFiles(
   files: FileChunkReader,
@@ -217,8 +216,8 @@ async function peerStateFromFiles(
 ): Promise<PeerState> {
   const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
-  // A peer that refuses the status request may still be waiting to start, because releases before 0.5 do not report
-  // that they are starting.
+  // A peer that is waiting to start normally says so in its error ("starting"). Releases before 0.5 do not, so their
+  // failure looks like "refused".
   const mayWait = failure === "starting" || (failure === "refused" && detailLevel === "patiently");
   if (!mayWait || detailLevel === "status" || detailLevel === "votes") return unknown;
   const [replica, notice, stateFile] = await Promise.all([

@@ -1,22 +1,30 @@
 /**
- * Chooses the next step of a member with --auto-join. The first matching row applies; otherwise the member waits.
- * An "order" is a recovery order (order.ts), and the "record" is the cluster id stored on the platform. Files are
- * "pending" if their new cluster is not in the record yet. Even a member with intact files surveys its peers first,
- * because its cluster may have been replaced while it was down.
+ * Chooses the next step of a member with --auto-join. Even a member with intact files surveys its peers first, because
+ * its cluster may have been replaced while it was down.
  *
- *   files       situation                                                       step
- *   none        a leader lists this address                                     rejoin
- *   none        the leader does not list it, but the member is wanted           apply (ask to join)
- *   none        no evidence of a cluster, and all wanted members are empty      found on a platform, or else bootstrap
- *   in use      the files turn out to be removed, replaced or outdated          giveUp
- *   pending     another cluster is in the record, or has a leader               putAway
- *   pending     the record names this cluster, or there is no record            record
- *   given up    an empty member would rejoin or apply                           putAway
- *   in use      the record, or else a leader, names another cluster             wait
- *   in use      the order declares this member lost                             wait until the order is void
- *   in use      the cluster still works despite an order                        refuseOrder
- *   any         this member has a valid order to carry out (verdict.ts)         see `stepForRecoveryOrder`
- *   in use      the files are not from another installation or beyond repair    serve
+ * In the table, the "order" is the recovery order (order.ts), and the "record" is the cluster id stored on the
+ * platform. "Desired" members are those that the platform asks for, or the initial members if there is no platform.
+ * Files are:
+ * - "pending" if they belong to a new cluster that still has to be written to the record;
+ * - "abandoned" if they are marked as removed, replaced or outdated;
+ * - "active" in all other cases.
+ *
+ * The first matching row applies. If none matches, the member waits. step.ts defines the steps in quotes.
+ *
+ *   files      situation                                                   step
+ *   none       a leader lists this address                                 "rejoin"
+ *   none       there is a leader, and the member is desired                "apply": ask the leader to add it
+ *   none       no sign of a cluster, and all desired members are empty     "bootstrap", or on a platform "found"
+ *   active     the files turn out to be removed, replaced or outdated      "giveUp": mark them as abandoned
+ *   pending    another cluster is in the record, or has a leader           "putAway": set the files aside
+ *   pending    the record names this cluster, or there is no record        "record": register the cluster
+ *   abandoned  without files, the member could rejoin or ask to join       "putAway"
+ *   active     the record, or else a leader, names another cluster         "wait"
+ *   active     the order declares this member lost                         "wait" until the order is invalid
+ *   active     the cluster still works despite an order                    "refuseOrder": invalidate the order
+ *   any        this member has a valid order to carry out (verdict.ts)     see `stepForRecoveryOrder`
+ *   active     the files are neither another installation's copy           "serve"
+ *              nor beyond repair
  */
 import { ADVISED_REVISION_BUMP, MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
@@ -159,9 +167,9 @@ function decideForUnrecordedNewCluster(context: DecisionContext, local: OwnFiles
   }
   if (!isDesiredMember(context, context.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return decideWhenNoLeaderToJoin(context);
-  // Release 0.5 does not store which recovery order created the new cluster, so that order cannot be checked again.
-  // This member's files may be the only copy of the data. So write the new cluster's id to the platform's cluster
-  // record, unless the current order has been invalidated.
+  // Files from release 0.5 do not say which recovery order created their cluster, so that order cannot be checked
+  // again. Register the cluster anyway, because the files may be the only copy of the data. Set them aside only if the
+  // order that is configured now has been invalidated.
   if (local.order === undefined)
     return {
       kind: context.whyRecoveryOrderIsInvalid === INVALIDATED_RECOVERY_ORDER_REASON ? "putAway" : "record",
@@ -199,8 +207,8 @@ function decideAsActiveMember(context: DecisionContext, local: OwnFiles): Startu
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null)
     return decideWhenLeaderExists(context, local, self);
-  // Never force a new cluster from diverged files while a cluster with a leader is running. That would cause another
-  // split brain.
+  // `stepForRecoveryOrder` below may force a new cluster. Skip it if this member's files have diverged and some cluster
+  // has a leader, because two clusters would then accept writes.
   const hasLostToRival =
     local.condition === "forked" && context.clusters.some(({ leaderAddress }) => leaderAddress !== null);
   if (hasLeader || hasLostToRival || local.logSummary === "unread" || (isServing && !isLeaderless))
@@ -224,16 +232,13 @@ function decideWhenLeaderExists(context: DecisionContext, local: OwnFiles, self:
   return decideToServeUnlessSplitBrain(context, local, advice);
 }
 
-/**
- * Returns the next step when this member's files are in use, its cluster has no leader, and there is no recovery order
- * that this member can carry out now.
- */
+/** Returns the next step for an active member whose cluster has no leader, and that has no recovery order to carry out now. */
 function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFiles): StartupStep {
   const { intent, recoveryOrder, recoveryOrderText, self, members } = context;
   const objection = recoveryOrder && reasonToRefuseRecovery(recoveryOrder, context);
   const isSurvivor = recoveryOrder?.kind === "force" && recoveryOrder.survivorName === self.name;
-  // The old cluster is working again, and this is the member that was ordered to force a new one. It must invalidate
-  // the order, or the members that the order declares lost would wait forever.
+  // This member was ordered to force a new cluster, but the old cluster works again. The members in `lostMemberNames`
+  // refuse to serve while the order is valid. Invalidate the order, so that they do not wait forever.
   if (isSurvivor && recoveryOrder.lostMemberNames.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: recoveryOrderText, needsRead: false };
   const advice = buildRecoveryAdvice(context);
@@ -250,8 +255,9 @@ function decideWhenNoRecoveryCanRun(context: DecisionContext, local: OwnFiles): 
  * Returns the next step for a member that a recovery order declares lost.
  *
  * The order tells another member, the survivor, to force a new cluster. If the survivor has already done so, any write
- * that this member acknowledges will be lost. So this member waits until the survivor or the platform's cluster record
- * shows that no new cluster was forced.
+ * that this member acknowledges will be lost. So this member waits until it can safely invalidate the order:
+ * - With a cluster record on the platform: when the old cluster has a majority without the survivor.
+ * - Without a record: when the survivor has cancelled the recovery.
  */
 function decideAsMemberDeclaredLost(context: DecisionContext, order: OrderToForceNewCluster): StartupStep {
   const { intent, survey, members, recoveryOrderText } = context;
@@ -282,7 +288,8 @@ function hasSurvivorCancelledRecovery(
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivorName);
-  // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
+  // A survivor that merely has a leader has not cancelled the order: it could lose that leader, and then carry out the
+  // order.
   if (survivor?.kind === "holder" && survivor.forceState === null)
     return (
       hasNewLeaderSinceRecoveryOrder(survivor, order) ||
@@ -304,13 +311,15 @@ function decideWhenNoLeaderToJoin(context: DecisionContext): StartupStep {
 }
 
 /**
- * Returns the step that carries out the recovery order; null unless the order may take effect and is this member's job.
+ * Returns the step that carries out the recovery order. Returns null if the order may not take effect, or is another
+ * member's job.
  *
- *   order            with a platform                     without one
- *   force            the survivor forces a cluster       the same
- *   restore, empty   the first member bootstraps alone   all set their files aside, and bootstrap together
+ * - A "force" order: the survivor forms a new one-member cluster from its own files.
+ * - A "restore" or "empty" order on a platform: the member with ordinal 0 bootstraps a cluster alone.
+ * - A "restore" or "empty" order without a platform: all members set their files aside, and bootstrap together.
  *
- * On a platform, a later "record" step registers the new cluster, provided that the order is still valid.
+ * On a platform, a recovery takes two steps. The first creates the new cluster's files. If the order is then still
+ * valid, the second step, "record", stores the new cluster's id on the platform.
  */
 function stepForRecoveryOrder(context: DecisionContext): StartupStep | null {
   const { intent, local, survey, recoveryOrder, self } = context;
@@ -344,11 +353,12 @@ function reasonToAbandonFiles(
 }
 
 /**
- * Returns whether the files are an old copy from when this member was the only voter. With such files, it would wrongly
- * elect itself.
+ * Returns whether the files are an old copy from when this member was the only voter. With such a copy, the member
+ * would wrongly elect itself.
  *
- * A peer that reports only two voters does not prove that the files are old. A leader replicates an entry before it
- * syncs its own disk, so even current files may lack the entry that added the second voter.
+ * A peer's newer configuration counts as proof only if it has at least three voters. Two voters are possible even with
+ * current files: as leader, this member may have replicated the entry that adds the second voter, and crashed before it
+ * synced that entry to its own disk.
  */
 function wronglyListsSelfAsOnlyVoter({ survey }: DecisionContext, local: OwnFiles): boolean {
   const log = ownReplicaState(local);

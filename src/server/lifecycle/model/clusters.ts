@@ -60,7 +60,7 @@ export function stepToDelayBootstrap(
 /**
  * Returns the "serve" step, unless serving would cause a split brain. A one-member cluster stops in two cases:
  * - Another cluster lists this member's address.
- * - A second cluster was forced from the same original cluster, and wins according to `mustYieldToCompetingCluster`.
+ * - Another member of the original cluster has forced its own new cluster, which wins (`mustYieldToCompetingCluster`).
  */
 export function decideToServeUnlessSplitBrain(
   { intent, survey, rememberedFacts }: StartupFacts,
@@ -111,8 +111,8 @@ function findMemberOfReplacedCluster(
 }
 
 /**
- * Returns the peers that serve a competing cluster. Such a cluster was forced from this member's current or former
- * cluster while this member was unreachable.
+ * Returns the peers that serve a competing cluster. A competing cluster arises when a member of this member's current
+ * or former cluster forces a new cluster while this member is unreachable.
  */
 function membersOfCompetingClusters(
   { clusterId, formerClusters }: OwnFiles,

@@ -73,7 +73,7 @@ function guessPeersFromNamePattern(
   ];
 }
 
-/** Updates what the member remembers from a survey. A cluster that has answered once is remembered while it is unreachable. */
+/** Adds a survey's results to the remembered facts. If no cluster has answered this survey, `lastSeenCluster` is kept. */
 export function factsAfterSurvey(
   rememberedFacts: RememberedFacts,
   { peers, platformState }: PeerSurvey,

@@ -13,8 +13,8 @@
  *   3. Committed entries that the surviving history lacks stay on disk until an operator discards them, and `raftkv check` reports them.
  *   4. A start that may have lost acknowledged writes shows in `raftkv check`.
  *   5. An order acts once, and is harmless when it stays in the flags. Without a platform, only the members' files can tell that it has acted.
- *   6. A majority with intact files that can reach each other serves, unless rule 2 forbids it.
- *   7. From every waiting state, the printed command leads to one serving cluster, with the data that it has promised.
+ *   6. If a majority of the members have intact files and can reach each other, they serve, unless rule 2 forbids it.
+ *   7. A waiting member prints advice. Following it always leads to one serving cluster, with the data that the advice promised.
  */
 import { assert } from "../../../base/assert.ts";
 import { decideForAutoJoin } from "./automatic.ts";

@@ -50,7 +50,7 @@ export interface DecisionContext extends StartupFacts {
   readonly recoveryOrder: RecoveryOrder | null;
   /** Why the recovery order is invalid; otherwise "". */
   readonly whyRecoveryOrderIsInvalid: string;
-  /** The last recovery order that was invalidated; "" if there is none. */
+  /** The text of the last recovery order that was cancelled permanently because the cluster still worked; "" if there is none. */
   readonly lastInvalidatedRecoveryOrder: string;
 }
 
@@ -110,7 +110,7 @@ type PartialDecisionContext = Pick<
   "intent" | "local" | "survey" | "rememberedFacts" | "clusters"
 >;
 
-/** Returns the cluster that this member most likely belongs to, for use when there is no cluster record. */
+/** Returns the id of the cluster that this member most likely belongs to. Used when no platform supplies the cluster's id. */
 function inferOwnClusterId(
   { intent, local, clusters, rememberedFacts }: PartialDecisionContext,
   order: RecoveryOrder | null,
@@ -135,8 +135,9 @@ function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused
 }
 
 /**
- * Returns all known members: this one, the desired members, the peers that have files, and the members in those peers'
- * configurations. Guessed addresses that did not answer are left out.
+ * Returns all known members: this one, `survey.desiredMembers`, the peers that have files, and the members in those
+ * peers' configurations. The survey also tries addresses that it guesses from a pattern such as kv-{n}. A guess alone
+ * does not make an address a member.
  */
 function collectMembers(
   base: PartialDecisionContext,

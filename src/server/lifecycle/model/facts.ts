@@ -13,9 +13,9 @@ export interface StartupFacts {
   /** The peers' answers; null if they have not been asked yet. */
   readonly survey: PeerSurvey | null;
   readonly rememberedFacts: RememberedFacts;
-  /** How long the process has been waiting with open ports, or for its platform. */
+  /** The time since the starting member first began to wait, either for peers (with its ports open) or for the platform. */
   readonly startupWaitedMs: number;
-  /** How long the process has seen no leader of its cluster. */
+  /** The time since the process last saw a leader of its cluster, or since its start if it has seen none. */
   readonly leaderlessMs: number;
 }
 
@@ -26,7 +26,7 @@ export interface NoFiles {
   readonly kind: "empty";
   /** The cluster whose files were set aside in this directory; null if there is none. */
   readonly clusterOfSetAsideFiles: KnownCluster | null;
-  /** The last recovery order that this member has invalidated; "" if there is none. */
+  /** The text of the last recovery order that this member has permanently refused (the "refuseOrder" step); "" if none. */
   readonly refusedOrder: string;
 }
 
@@ -51,7 +51,7 @@ export interface OwnFiles extends OwnMembershipRecord {
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
   readonly logSummary: ReplicaState | "unread" | "unreadable";
   /**
-   * How far the member has started. In "repairing", it waits for peers to supply data. In "opened", it has read its
+   * The member's progress in starting. In "repairing", it waits for peers to supply data. In "opened", it has read its
    * files but sent no message yet.
    */
   readonly startupPhase: "closed" | "repairing" | "opened" | "serving";
@@ -61,25 +61,25 @@ export type FilesCondition =
   | "intact"
   /** Files are damaged, but other members may be able to supply the data. */
   | "damaged"
-  /** A start has found damage that no other member can repair. */
+  /** While starting, the member has found damage that no other member can repair. */
   | "beyondRepair"
   /** These files are obsolete, because the member has rejoined its cluster with new files. */
   | "retired"
-  /** The files' history has diverged from that of the surviving cluster. */
+  /** The cluster has split into two histories, as after a forced start, and these files belong to the side that had to stop. */
   | "forked"
-  /** This member forms a one-member cluster, but another cluster lists its address as a member. */
+  /** This member is the only member of its cluster, but another cluster also lists its address as a member. */
   | "claimed";
 
 /** Whether a member's files still belong to a live cluster. Without --auto-join, the status is always "member". */
 export type MembershipStatus =
-  /** The files belong to a new cluster, and must not run until the platform's cluster record names it. */
+  /** The files belong to a new cluster. The member must not serve until that cluster's id is stored on the platform. */
   | "pending"
   /** The member has not served clients yet. */
   | "new"
   | "member"
   /** A leader has confirmed the member's removal. */
   | "removed"
-  /** The files are a copy from the time when the member was the only voter. */
+  /** The files are an old copy: they list this member as the only voter, but the cluster has grown since. */
   | "outdated"
   /** The files' cluster has been replaced by another one. */
   | "replaced";
@@ -91,13 +91,13 @@ export interface OwnMembershipRecord {
   readonly id: MemberId;
   /** Whether the files may still serve, and if not, why. */
   readonly standing: MembershipStatus;
-  /** The id of the cluster that this new cluster replaces, if any. Set only while `standing` is "pending". */
+  /** The id of the cluster that `clusterId` replaces, if any. Set only while the `MembershipStatus` is "pending". */
   readonly replaces?: string | null;
   /** The recovery order that created this new cluster. Set only while `standing` is "pending". */
   readonly order?: string;
   /** Where this member's log ended before it forced a new cluster. Set only while `standing` is "pending". */
   readonly forcedAt?: LogEnd;
-  /** The addresses of the members that were running when the files were abandoned. */
+  /** The addresses of the members that were running when `standing` became "removed", "replaced" or "outdated". */
   readonly contacts?: readonly string[];
 }
 
@@ -115,7 +115,7 @@ export interface PeerSurvey {
 
 export type SurveyedPeer = PeerState & { readonly address: string };
 
-/** What a survey finds at an address. Only "holder" (a peer with data), "empty" and "stopped" say what is on the peer's disk. */
+/** What a survey finds at an address. Only `ReplicaState`, "empty" and "stopped" say what is on the peer's disk. */
 export type PeerState =
   | ReplicaState
   | { readonly kind: "empty" }
@@ -142,14 +142,14 @@ export interface ReplicaState extends SurvivorRankCriteria {
   readonly unstarted: readonly MemberId[];
   /** The ids of the clusters that this member's cluster has replaced. */
   readonly formerClusters: readonly string[];
-  /** The last recovery order that this member has invalidated; "" if there is none. */
+  /** The text of the last recovery order that this member has permanently refused (the "refuseOrder" step); "" if none. */
   readonly refusedOrder: string;
   /**
    * Whether the member has joined, but has not yet received the log entry that adds it. Such a member cannot force a
    * new cluster.
    */
   readonly isBlank: boolean;
-  /** Whether the member can serve from its files again only by forcing a new cluster. */
+  /** Whether the member cannot start normally from its files, so that their only remaining use is to force a new cluster. */
   readonly needsForce: boolean;
   /** The member's progress in forcing a new cluster; null if it is not doing so. */
   readonly forceState: "asking" | "decided" | "refused" | null;
@@ -160,9 +160,9 @@ export interface ReplicaState extends SurvivorRankCriteria {
 
 /** What the process remembers from earlier surveys and calls. It is not stored. */
 export interface RememberedFacts {
-  /** The last cluster that has answered a survey, or has reported by a Claim RPC that it lists this member. */
+  /** The last cluster that has either answered a survey or sent this member a Claim RPC (facts/callers.ts). */
   readonly lastSeenCluster: KnownCluster | null;
-  /** The address under which another cluster lists this member, according to its Claim RPC; null if none was received. */
+  /** Another cluster may report that it lists this member (facts/callers.ts). This is the address in that report, or null. */
   readonly ownAddressInOtherCluster: string | null;
   /** The id of a cluster that has recently sent Raft messages here, but has not yet sent its member list (Claim RPC). */
   readonly idOfClusterThatBlocksBootstrap: string | null;
@@ -192,8 +192,8 @@ export const EMPTY_SURVEY: PeerSurvey = {
 };
 
 /**
- * Builds a `ReplicaState` for a member of which only the cluster and the last log entry are known. The member counts as
- * unable to vote.
+ * Builds a `ReplicaState` when nothing is known about a member except its cluster id and its last log entry. `mayVote`
+ * is false, so the member does not count toward a majority.
  */
 export function replicaStateFromLogEnd(clusterId: string, last: LogEnd): ReplicaState {
   return {

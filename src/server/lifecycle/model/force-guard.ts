@@ -3,11 +3,11 @@
  *
  * Several members may try to force a cluster at once, for example because they share their flags (rule B10). Each
  * member first announces its attempt, and then surveys its peers. So if two members can reach each other, at least one
- * sees the other's attempt. A member gives up if its rival has the better log or has already decided to proceed.
- * Otherwise it waits for the rival's decision.
+ * sees the other's attempt. A member refuses to force a cluster if its rival has the better log or has already decided
+ * to proceed. If neither is true, the member waits for the rival's decision.
  *
- * Example: servers 0 and 1 are both forced, and their logs end at entries 90 and 95 of the same term. Server 0 sees the
- * longer log and refuses. Server 1 asks again until server 0 has refused, and then proceeds.
+ * Example: servers 0 and 1 both start with --force-new-cluster, and their logs end at entries 90 and 95 of the same
+ * term. Server 0 sees the longer log and refuses. Server 1 asks again until server 0 has refused, and then proceeds.
  */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -37,7 +37,8 @@ export function checkForceNewCluster(
   own: MemberForcingNewCluster,
   peers: readonly SurveyedPeer[],
 ): ForceNewClusterVerdict {
-  // With stale DNS, this member may have surveyed itself. Ignore that answer.
+  // With stale DNS, this member may have surveyed itself. It is forcing a cluster, so its own answer has both its id
+  // and a `forceState`. Ignore that answer.
   const others = peersWithData(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
   const forced = others.find(

@@ -46,7 +46,7 @@ export type MemberCreationMethod =
    * lost its files.
    */
   | { readonly kind: "added" | "lost" }
-  /** The flags allow no way to create files. `error` says why. */
+  /** The flags that say how to create the member are invalid. `error` is the usage error. */
   | { readonly kind: "invalid"; readonly error: Error };
 
 /** Creates the files of an initial member of a new cluster, once all initial members are running. */
@@ -55,7 +55,10 @@ export interface BootstrapStep extends NewClusterSpec {
   readonly id: MemberId;
 }
 
-/** Creates the files of a new member of a running cluster. If `clusterId` is set, contacts from other clusters are ignored. */
+/**
+ * Creates the files of a new member of a running cluster. `contacts` are addresses at which to look for that cluster.
+ * If `clusterId` is set, servers of other clusters are ignored.
+ */
 export interface JoinStep {
   readonly kind: "join";
   readonly id: MemberId;
@@ -63,7 +66,7 @@ export interface JoinStep {
   readonly clusterId?: string;
 }
 
-/** Creates new files for an existing member that has lost its own. */
+/** Creates new files for an existing member that has lost its data. */
 export interface RejoinStep {
   readonly kind: "rejoin";
   readonly id: MemberId;
@@ -90,7 +93,7 @@ export interface ClusterTokenAndBackup {
 export interface NewClusterSpec {
   /** The initial members, sorted by id. */
   readonly members: Configuration;
-  /** The cluster's token and backup. Default: neither. */
+  /** Default: the cluster has no token, and starts empty. */
   readonly origin?: ClusterTokenAndBackup;
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
@@ -114,7 +117,7 @@ export const EXISTING_FILES_ONLY_INTENT: ManualMembershipIntent = {
   forceNewCluster: null,
 };
 
-/** Returns whether an existing cluster that lists this member's address takes precedence over the member's flags. */
+/** Returns whether the member enters an existing cluster that lists its address, even if its flags say to create a new one. */
 export function prefersExistingCluster(intent: Intent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListedByCluster;
 }

@@ -1,19 +1,24 @@
 /**
- * Chooses the next step of a member without --auto-join. The first matching row applies. A member that has files may
- * serve without surveying its peers first.
+ * Chooses the next step of a member without --auto-join. The first matching row applies. step.ts defines the steps:
+ * "refuse" fails the start, and "fence" keeps the member from serving until an operator acts.
  *
- *   files             intent                  situation                              step
- *   any               force, refused before                                          refuse
- *   any               force, first attempt                                           force (force-guard.ts may object)
- *   any                                       a peer's cluster has replaced this one fence
- *   forked, claimed                                                                  refuse
- *   of a sole member                          another cluster takes precedence       fence
- *   any                                                                              serve
- *   none              rejoinsIfListedByCluster         a cluster lists this address           rejoin, or join if never started
- *   none              rejoinsIfListedByCluster         a cluster has sent Raft messages       wait
- *   none              added, lost             a cluster lists this address           join if added, rejoin if lost
- *   none              `creationMethod` is set                                              the step in `creationMethod`
- *   none                                                                             refuse
+ * A member with files, which may serve without surveying its peers first:
+ *
+ *   --force-new-cluster is set, and was refused at an earlier start         refuse
+ *   --force-new-cluster is set, and was not set at the previous start       force (force-guard.ts may object)
+ *   a peer's cluster has replaced this member's cluster                     fence
+ *   the files were fenced before (`FilesCondition` "forked" or "claimed")   refuse
+ *   it is the only member, and must yield to another cluster (clusters.ts)  fence
+ *   in all other cases                                                      serve
+ *
+ * A member without files:
+ *
+ *   `rejoinsIfListedByCluster`, and a cluster lists this address            rejoin, or join if it has never started
+ *   `rejoinsIfListedByCluster`, and a cluster has sent Raft messages        wait
+ *   `creationMethod` is "added", and a cluster lists this address           join
+ *   `creationMethod` is "lost", and a cluster lists this address            rejoin
+ *   `creationMethod` is itself a step                                       that step
+ *   in all other cases                                                      refuse
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {

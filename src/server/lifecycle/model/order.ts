@@ -1,12 +1,13 @@
 /**
  * A recovery order is an operator's instruction to replace a cluster that cannot elect a leader (rule B9):
  *
- *   ID[@TERM]:force:SURVIVOR[:LOST+LOST]   go on with the files of one member. LOST are members that need not answer
+ *   ID[@TERM]:force:SURVIVOR[:LOST+LOST]   go on with the files of the member SURVIVOR
  *   ID[@TERM]:restore                      begin with a backup
  *   ID[@TERM]:empty                        begin without data
  *
- * For example, `c1@7:force:kv-0:kv-1+kv-2` replaces cluster c1 with the files of kv-0, unless c1 has had a leader after
- * term 7. The syntax avoids commas, because `helm --set` splits values at them.
+ * A recovery waits until every member has reported what files it has, except for the members listed as LOST. For
+ * example, `c1@7:force:kv-0:kv-1+kv-2` replaces cluster c1 with the files of kv-0 without waiting for kv-1 and kv-2,
+ * unless c1 has had a leader after term 7. The syntax avoids commas, because `helm --set` splits values at them.
  */
 
 /** The cluster id in a recovery order for an installation that has never had a cluster. */
@@ -46,7 +47,10 @@ export function formatRecoveryOrder(order: RecoveryOrder): string {
   return `${target}:force:${order.survivorName}${order.lostMemberNames.length === 0 ? "" : `:${order.lostMemberNames.join("+")}`}`;
 }
 
-/** Returns the lowest term that a recovery order may name, after the order `refused` was invalidated. */
+/**
+ * Returns the lowest `lastValidTerm` that a new recovery order may have, after the order `refused` was invalidated. For
+ * example, after `c1@7:restore` was invalidated, an order for c1 needs at least `@8`.
+ */
 export function minTermForNextRecoveryOrder(clusterId: string, refused: string): number {
   const order = parseRecoveryOrder(refused);
   return order?.clusterId === clusterId ? (order.lastValidTerm ?? 0) + 1 : 0;

@@ -40,8 +40,8 @@ export function isFromOtherInstallation({ platform, peers }: AutoJoinIntent, loc
 }
 
 /**
- * Returns whether an address belongs to this installation. Compares only pod and namespace of
- * POD.SERVICE.NAMESPACE.svc.DOMAIN.
+ * Returns whether an address belongs to this installation, that is, to one of the pods that `peers` describes. In
+ * POD.SERVICE.NAMESPACE.svc.DOMAIN, only POD and NAMESPACE have to match.
  */
 function isAddressInInstallation(peers: PeerList, address: string): boolean {
   if (peers.ordinalOf(address) !== null) return true;
@@ -77,12 +77,15 @@ export function stateToReportToPeers(
   return needsManualRecovery(local) ? { ...replica, mayVote: false, needsForce: true } : replica;
 }
 
-/** The survey answer that a member gives when it cannot describe its files. */
+/**
+ * The survey answer that says nothing about the member's disk, for example because its directory is unreadable. Here
+ * `hasFiles: false` means "not known to have files", and not "empty".
+ */
 export const STATE_REPORTED_IF_FILES_UNKNOWN: PeerState = { kind: "starting", hasFiles: false };
 
 /**
- * Returns the state that a waiting member reports to its peers' surveys. `step` is null if the member waits because an
- * action has failed.
+ * Returns the state that a member reports to its peers' surveys while it waits to start. `step` is null if the member
+ * is waiting to retry a startup step that has failed.
  */
 export function stateToReportWhileWaiting(
   { intent, local, survey }: StartupFacts,
@@ -91,8 +94,8 @@ export function stateToReportWhileWaiting(
   if (local.kind === "etcd") return STATE_REPORTED_IF_FILES_UNKNOWN;
   if (step?.waitReason === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return stateToReportToPeers(intent, local, survey?.platformState ?? null);
-  // While waiting for an existing cluster to make contact, answer Status requests as an empty server. A cluster sends
-  // its member list (the Claim RPC) only to a server that has answered a Status request.
+  // A cluster sends its member list (the Claim RPC) only to a server that answers Status requests. So a member that is
+  // waiting for that list reports "empty". In the "starting" state, it would reject Status requests.
   const awaitsClaim =
     step?.waitReason === "listening" ||
     step?.waitReason === "called" ||

@@ -22,22 +22,31 @@ export interface PeerList {
    * order. Rejects with RaftKvError if a lookup fails.
    */
   initialMembers(): Promise<readonly NamedPeer[]>;
-  /** Returns the peer with this ordinal in the name pattern; null if there is no pattern. */
+  /** Peers may be configured as a name pattern, such as kv-{n}. Returns the peer with n = `ordinal`; null without a pattern. */
   at(ordinal: number): NamedPeer | null;
-  /** Returns an address's ordinal in the name pattern; null if it does not match, or there is no pattern. */
+  /**
+   * The inverse of `at`: returns 2 for the address of kv-2. Returns null if the address does not match, or there is no
+   * pattern.
+   */
   ordinalOf(address: string): number | null;
 }
 
 /** The cluster record, which the platform stores outside all volumes. It names the only cluster that may serve. */
 export interface PlatformClusterRecord {
   readonly clusterId: string;
-  /** The ids of the clusters that recoveries have replaced. Includes "none" if the first cluster was restored from a backup. */
+  /**
+   * The ids of the clusters that recoveries have replaced. If a recovery order restored the very first cluster from a
+   * backup, there was no cluster to replace, and the list has the placeholder `NO_CLUSTER_ID`.
+   */
   readonly replaced: readonly string[];
-  /** The last recovery order that was invalidated because this cluster had a leader. */
+  /**
+   * The last recovery order that was invalidated. An order is meant for a cluster that cannot elect a leader, so it is
+   * invalidated if the cluster turns out to have one.
+   */
   readonly refused?: string;
   /**
-   * The log index of a committed configuration with several voters. A sole voter whose configuration is older must have
-   * been started from an old copy of its files.
+   * The log index of a committed configuration with several voters. If a member is the sole voter in a configuration
+   * with a lower index, it can conclude that its files are an old copy.
    */
   readonly grownAt?: number;
   /** The record's version for compare-and-swap. */
@@ -56,9 +65,12 @@ export interface PlatformState {
   readonly outdated?: readonly string[];
 }
 
-/** Options for a periodic read. After a failure, the platform may back off, and reject such reads for some seconds. */
+/** Options for polling with `Platform.read`. After a failure, `read` may back off, and reject polls for some seconds. */
 export interface PlatformReadOptions {
-  /** How long a cached answer may be reused, provided that a watch has seen no change. */
+  /**
+   * How long a cached answer may be reused, provided that the watches on the platform's (Kubernetes) objects report no
+   * change.
+   */
   readonly maxCacheAgeMs: number;
 }
 
@@ -67,7 +79,7 @@ export interface PlatformReadOptions {
  * `compareAndSwapRecord` may have taken effect even if it rejects.
  */
 export interface Platform {
-  /** Reads the desired size, the cluster record and the recovery order. May return a cached answer only if `poll` allows it. */
+  /** Reads the platform's state. Without `poll`, the answer is always fresh. With `poll`, it may come from a cache. */
   read(poll?: PlatformReadOptions): Promise<PlatformState>;
   /** Replaces the cluster record by compare-and-swap. Resolves to false if the stored record is no longer `former`. */
   compareAndSwapRecord(
@@ -85,21 +97,21 @@ export interface AutoJoinSettings {
   readonly recoveryOrderText: string;
 }
 
-/** Returns the peers that the name pattern gives for the ordinals from `first` up to, but excluding, `end`. */
+/** Returns `peers.at(n)` for each n from `first` up to, but excluding, `end`. Null results are left out. */
 export function peersInOrdinalRange(peers: PeerList, first: number, end: number): readonly NamedPeer[] {
   const length = Math.min(end - first, MAX_MEMBERS);
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
 }
 
-/** Returns the peer with this name in the name pattern; null if it does not match, or there is no pattern. */
+/** Returns the peer called `name`, such as kv-2, if the peers are configured as a matching pattern, such as kv-{n}; else null. */
 export function peerNamed(peers: PeerList, name: string): NamedPeer | null {
   const candidates = possibleOrdinalsIn(name).map((ordinal) => peers.at(ordinal));
   return candidates.find((peer) => peer?.name === name) ?? null;
 }
 
 /**
- * Returns every substring of digits as a number. Any of them may be the ordinal, because a name pattern can have other
- * digits next to {n}, as in 10.0.0.1{n}.
+ * Returns the numbers that may stand for {n} in a name that was built from a pattern. Every substring of digits is a
+ * candidate, because a pattern can have other digits next to {n}, as in 10.0.0.1{n}. For "kv-12", returns 1, 12 and 2.
  */
 export function possibleOrdinalsIn(text: string): readonly number[] {
   return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>

@@ -18,11 +18,12 @@ export type StepWithSideEffects =
   | { readonly kind: "apply"; readonly clusterId: string; readonly leader: string }
   /** Bootstraps a one-member cluster, which serves only after it is registered on the platform. Existing files are set aside. */
   | { readonly kind: "found"; readonly order: RecoveryOrder | null }
-  /** Registers this member's newly created cluster on the platform, as the only cluster that may serve. */
+  /** Stores the id of this member's new cluster on the platform. Only the cluster whose id is stored there may serve. */
   | { readonly kind: "record" }
   /**
    * Forces a one-member cluster from this member's files. `isCopy` means that the files were copied from another
-   * installation. The stored address is then replaced with this member's, and the original cluster is not contacted.
+   * deployment, such as another Kubernetes namespace. A copy still lists the original member's address, so the step
+   * replaces that address with this member's. It does not contact the original cluster.
    */
   | { readonly kind: "force"; readonly isCopy: boolean }
   /**
@@ -57,13 +58,13 @@ export interface StartupRefusalStep {
   readonly listedId?: MemberId;
 }
 
-/** Repairs and opens the files, and starts serving, or keeps serving. */
+/** A starting member repairs its files if necessary, opens them, and begins to serve. A serving member just continues. */
 export interface ServeStep {
   readonly kind: "serve";
   readonly advice: RecoveryAdvice | null;
   /**
-   * A member of a competing cluster, if any. That cluster was either forced from the same original as this member's
-   * cluster, or has been replaced but is still running.
+   * A member of a competing cluster, if any. Two clusters compete if two members of one cluster have each forced a new
+   * cluster, or if a replaced cluster is still running beside its replacement.
    */
   readonly memberOfCompetingCluster: ReplicaState | null;
 }
@@ -102,7 +103,7 @@ export interface RecoveryAdvice {
   readonly members: readonly SurveyedMember[];
   /** Whether the unreachable voters are a majority, and so may be serving behind a partition. */
   readonly isMajorityUnreachable: boolean;
-  /** What the operator should do; null if nothing is needed, or only starting the unreachable members can help. */
+  /** What the operator should do. Null if nothing is needed. Also null if the only fix is to start the unreachable members. */
   readonly remedy: Remedy | null;
 }
 
@@ -110,7 +111,10 @@ export type Remedy =
   | RecoveryOrder
   | { readonly kind: "scale"; readonly size: number }
   | { readonly kind: "removeOrder" }
-  /** The members in `others` serve another cluster. Only the operator knows which cluster has the right data. */
+  /**
+   * `others` serve a cluster other than `RecoveryAdvice.clusterId`. Only the operator knows which of the two has the
+   * right data.
+   */
   | { readonly kind: "chooseCluster"; readonly others: readonly SurveyedMember[] }
   /** The recovery order is valid, and the member called `name` has yet to carry it out. */
   | { readonly kind: "awaitMember"; readonly name: string };

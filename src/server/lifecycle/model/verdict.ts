@@ -1,4 +1,4 @@
-/** Decides whether a recovery order may take effect (rule B9), and what to advise instead. */
+/** Decides whether a recovery order may take effect (rule B9), and what to advise the operator of a cluster without a leader. */
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLogLessUpToDate, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
@@ -16,14 +16,18 @@ export const CONSIDERED_LEADERLESS_AFTER_MS = 5000;
 export const WAIT_FOR_PARTITION_TO_HEAL_MS = 20_000;
 
 export interface RecoveryRefusal {
-  /** "goesOn": the cluster still works. "silence": members are unreachable. "betterData": other data takes precedence. */
+  /**
+   * - "goesOn": the cluster still works.
+   * - "silence": members are unreachable, so their files are unknown.
+   * - "betterData": the order picks the wrong data, for example because another member has a more complete log.
+   */
   readonly kind: "goesOn" | "silence" | "betterData";
   readonly why: string;
 }
 
 /**
- * Returns why a recovery order must not take effect, or null. On a platform, a "restore" or "empty" order is also
- * refused while any member has usable files.
+ * Returns why a recovery order must not take effect, or null. A "restore" or "empty" order may replace a member's
+ * usable files only if there is no platform.
  */
 export function reasonToRefuseRecovery(
   order: RecoveryOrder,
@@ -144,8 +148,9 @@ function chooseRemedyForLostQuorum({
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
-  // Check whether the unreachable members could be a majority behind a partition. If no peer has reported the voters,
-  // as during a repair, assume so whenever any member is unreachable.
+  // The unreachable members could be a majority that still serves behind a partition. `voters` is empty if no peer has
+  // reported a configuration, for example during a repair. In that case, treat any unreachable member as a possible
+  // majority.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : isMajorityUnreachable(members);
   if (mayBeCutOff && leaderlessMs < WAIT_FOR_PARTITION_TO_HEAL_MS) return null;
   return {

@@ -8,16 +8,17 @@
  *   4. The server with the lowest id creates its own files last, and starts.
  *
  * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
- * as a new one, because it has forgotten its votes and the entries that it acknowledged (rule P9). This is prevented because the id of the
- * cluster is sent only once. A server that has lost its disk finds the cluster already running, and stops with an error that names the next step.
+ * as a new one, because it has forgotten its votes and the entries that it acknowledged (rule P9). It cannot bootstrap
+ * again, because the cluster id is sent only once. Instead it finds the cluster already running, and stops with advice
+ * for the operator.
  *
  * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
  * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
  * They would create a second, empty cluster at the same addresses. Only C can tell them that it has no data.
  *
  * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It then needs --rejoin, as after a lost disk.
- * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
- * joined the old cluster later do not mix with it (rule P10).
+ * If all initial servers have lost their disks, the flags create another, empty cluster. Servers that were added to the
+ * old cluster may still be running. The new cluster has a new id, so it does not accept their messages (rule P10).
  */
 import { successfulAnswers, askAll, type MemberCallOutcome } from "../../../base/ask-all.ts";
 import { requireDefined } from "../../../base/assert.ts";
@@ -68,12 +69,12 @@ const ALL_MEMBERS_NEEDED_ADVICE =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
-/** Lets a bootstrapping server notice calls from an existing cluster, which takes precedence (facts/callers.ts). */
+/** Lets a bootstrapping server notice calls from an existing cluster, so that it can abandon the bootstrap (facts/callers.ts). */
 interface ExistingClusterDetector {
   readonly handlers: Partial<Handlers<"KeyValueStore">>;
   /**
-   * Returns whether an existing cluster has contacted this server. The server may then still accept a new cluster's id
-   * from a peer, but must not generate one.
+   * Returns whether a cluster has contacted this server, and `decide` has not yet confirmed that the bootstrap should
+   * continue. During this pause, the server must not send out a new cluster id. It may still accept one from a peer.
    */
   readonly isBootstrapPaused: () => boolean;
 }
@@ -107,8 +108,8 @@ export async function bootstrap(
 }
 
 /**
- * Creates the server's files, and erases them on failure. Otherwise a partial restore could fill the disk, and block
- * the next attempt.
+ * Creates the server's files. On failure it erases them, because the remains of a partial restore could fill the disk,
+ * and block the next attempt.
  */
 export async function createFilesOrRollBack(
   { fs, stateDirectory, id }: MemberSetupContext,
@@ -188,8 +189,8 @@ class BootstrappingServer {
   #missingMemberReasons: readonly string[] = [];
   #nextClusterSearchAtMs = -Infinity;
   /**
-   * When this server first found itself listed in a running cluster. Reset to null when the bootstrap's coordinator
-   * (the lowest id) is ready.
+   * When this server first found itself listed in a running cluster. Reset to null whenever the coordinator (the server
+   * with the lowest id) is still waiting to bootstrap, because the coordinator may yet send the cluster id.
    */
   #existingClusterSeenAtMs: number | null = null;
   #adviceWhileWaiting: string = ALL_MEMBERS_NEEDED_ADVICE;
@@ -208,8 +209,9 @@ class BootstrappingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.restoredStateId]),
       ...(revisionBump === 0 ? [] : [`--bump-revision ${revisionBump}`]),
-      // Release 0.1 does not add this text, so its settings differ and a mixed bootstrap fails. That is intended:
-      // release 0.1 would keep the backup's token signing key, and so start with a different state.
+      // A bootstrap fails unless all members have the same `#bootstrapSettingsText`. Release 0.1 does not add "new
+      // token key", which deliberately keeps it from restoring together with later releases. It would keep the backup's
+      // token signing key, and so start with a different state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
@@ -221,9 +223,10 @@ class BootstrappingServer {
   async runUntilFilesCreated(stop: AbortSignal, clusterId: string): Promise<void> {
     const { id, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
-    // The server with the lowest id coordinates the bootstrap, and the others poll only the coordinator. The
-    // coordinator starts serving after it has sent the cluster id to all members, so a serving coordinator proves that
-    // this server has missed the id. Any other serving peer may simply have received the id a moment earlier.
+    // The server with the lowest member id is the coordinator, and the others poll only the coordinator. The
+    // coordinator starts serving last, after it has sent the cluster id to everyone. If it is serving, this server has
+    // missed the cluster id. Another serving peer would not prove that, because the cluster id could still be on its
+    // way here.
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
     let logAtMs = system.clock.nowMs();
     for (;;) {
@@ -256,8 +259,8 @@ class BootstrappingServer {
 
   /**
    * Rejects if a running cluster already lists this server, which means that the server was added later or has lost its
-   * files. For an initial member, it rejects only after `BOOTSTRAP_RPC_TIMEOUT_MS`, because the Bootstrap RPC may still be in
-   * flight.
+   * files. But the cluster may also be brand new, with the coordinator's Bootstrap RPC still on its way to this server.
+   * So an initial member rejects only after `BOOTSTRAP_RPC_TIMEOUT_MS`.
    */
   async #throwIfAlreadyMember(): Promise<void> {
     const { id, addresses } = this.#server;
@@ -336,8 +339,9 @@ class BootstrappingServer {
   }
 
   /**
-   * Sends the new cluster's id to a member. A call is retried only if it certainly did not arrive. Otherwise the member
-   * could receive the id, lose its disk, and then bootstrap a second time.
+   * Sends the new cluster's id to a member. A call is retried only if it certainly did not arrive. Suppose that a
+   * member received the first call, voted, and then lost its disk. A retry would let it bootstrap again, with its vote
+   * forgotten.
    */
   async #sendClusterId(member: Member, ids: NewClusterIdentity): Promise<void> {
     const { addresses, authenticator, system } = this.#server;

@@ -19,7 +19,10 @@ import { isLocked, requireMembersOnOneMachine } from "./conversion.ts";
 import { systemClock } from "../../system.ts";
 
 const MAX_CHECK_ATTEMPTS = 3;
-/** How long to wait before checking whether etcd has written. It commits its database every 100 ms. */
+/**
+ * A check can fail merely because a running etcd is changing its files. So after a failure, wait this long, and see
+ * whether the files have changed. etcd commits its database every 100 ms.
+ */
 const WAIT_FOR_BBOLT_COMMIT_MS = 300;
 
 export interface EtcdDirectoryToCheck {
@@ -89,8 +92,9 @@ class EtcdConversionCheck {
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
-    // A running etcd's database may lag its WAL until etcd stops, so skip this check while etcd runs. The exception is
-    // etcd 3.4: its database does not record entries that changed nothing, so a stop would not remove the lag.
+    // While etcd 3.5 or later runs, skip this check: its database may lag its WAL, but catches up when etcd stops. The
+    // database of etcd 3.4 does not record entries that changed nothing, so its lag can outlast a stop. That lag could
+    // make the conversion fail, so check 3.4 even while it runs.
     const isRunning = await isLocked(this.#databasePath);
     await this.#checkWithRetries("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.hasExactConsistentIndex)) etcd.requireWalFullyApplied();
@@ -105,7 +109,8 @@ class EtcdConversionCheck {
 
   async #checkDirectory(): Promise<void> {
     const { fs, path } = this.#directory;
-    // `needsConversion` is safe in a dry run: it changes nothing while etcd's files are in the directory.
+    // A dry run must not write. `needsConversion` may finish an interrupted conversion, but only if etcd's files are
+    // gone from the directory, and here they are present.
     if ((await readExpectedPlaceholderId(fs, path)) === null) await needsConversion(fs, path);
     else this.#findings.warnings.push(`the files of RaftKV in ${path} would be set aside`);
     await access(path, constants.W_OK).catch((cause: unknown) => {

@@ -56,15 +56,15 @@ import type { PendingEtcdConversion } from "../../options.ts";
 const STATUS_TIMEOUT_MS = 1000;
 const VOTER_POLL_INTERVAL_MS = 50;
 /**
- * How long a converting member keeps answering status requests after its own comparison of the voters' data. This lets
- * the other voters finish their comparisons.
+ * Each converting member polls the voters, to check that they all have the same data. After finishing that check, a
+ * member keeps answering status requests for this long, so that the others can finish theirs.
  */
 const LINGER_AFTER_COMPARING_DATA_MS = 300;
 const LOGGING_INTERVAL_WHILE_WAITING_MS = 5000;
 
 /**
  * Creates the server's files from etcd's. After a failure, etcd can still start from its own files. Rejects with
- * RaftKvError: "failedPrecondition" if the files cannot be converted or the members differ; "unavailable" if `stop` is
+ * RaftKvError: "failedPrecondition" if the files cannot be converted or the members' data differs; "unavailable" if `stop` is
  * aborted; "io"; or "diskFull".
  */
 export async function convertEtcdDirectory(
@@ -160,8 +160,8 @@ class ConvertingServer {
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
       await this.#pollVotersUntil("have converted their files", async ({ clusterId, commitIndex }) => {
-        // Stop waiting once the cluster has committed entries. Any unconverted voter must now rejoin, and it can do so
-        // only when this server is running.
+        // Stop waiting once the cluster has committed entries. An unconverted voter must now rejoin. Its rejoin needs
+        // this server to be running in the cluster, so the two would wait for each other forever.
         if (commitIndex > LOG_POSITION_AFTER_CONVERSION.index) return "all";
         return clusterId !== "";
       });
@@ -247,8 +247,8 @@ class ConvertingServer {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // Without authentication or certificates, any caller may read the users. That exposes nothing new, because the
-        // same caller could later download a whole snapshot from this port.
+        // If the cluster requires neither logins nor client certificates, any caller may read the users. That exposes
+        // nothing new, because the same caller could later download a whole snapshot from this port.
         const mayKnow =
           this.#server.authenticator.isFromServer(call) ||
           !(auth.isEnabled || requiresClientCertificates(this.#server));

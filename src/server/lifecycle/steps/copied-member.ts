@@ -95,8 +95,8 @@ async function findUsableStateInCopy(
   copy: CopiedFiles,
 ): Promise<RecoverableFileSet | null> {
   const candidate = await findRecoverableFileSetInCopy(fs, files, copy);
-  // Skip the truncation check for files of older releases, which record no `origin`. The check relies on the size of
-  // log files, and their padding in those releases is unknown.
+  // An end mark without `origin` (the directory's fingerprint) comes from an older release. Skip the truncation check
+  // in that case. The check relies on the size of log files, and their padding in older releases is unknown.
   if (copy.endMark.origin === undefined) return candidate;
   return candidate?.isLastLogFileTruncated && isLessUpToDate(candidate.lastPosition, copy.endMark)
     ? null
@@ -104,8 +104,10 @@ async function findUsableStateInCopy(
 }
 
 /**
- * Accepts the copied files as this member's state, and resolves to true. Resolves to false if the term poll gives no
- * upper bound for the entries that the original member may have acknowledged. The caller must hold the member's lock.
+ * Accepts the copied files as this member's state, and resolves to true. The caller must hold the member's lock.
+ *
+ * The original member may have acknowledged more entries after the copy was made. The voters' `highestLogPosition`
+ * tells how far the copy must catch up to cover them. Resolves to false if the poll could not determine that position.
  */
 export async function tryAcceptCopiedFiles(
   { fs, files, id }: CopiedFilesContext,
@@ -142,8 +144,9 @@ async function pollVotersAndAcceptCopiedFiles(
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, TERM_POLL_RETRY_DELAY_MS)) {
       const poll = await pollTerms(server, clusterId, configuration);
-      // A majority's answers are enough only if the files are certainly a copy. If changed file attributes are the only
-      // evidence, the files may be a damaged original, so all voters must answer.
+      // A majority's answers are enough only if the files are certainly a copy. Files of kind "touched" merely have
+      // changed attributes, and may be a damaged original. An original must not forget acknowledged entries, which only
+      // an unreachable voter might have. So for "touched" files, all voters must answer.
       const majorityBound = copy.kind === "copy" ? poll.highestPositionIfMajorityIsUp : null;
       const isEnough =
         !poll.hasLeader && majorityBound !== null && !isLessUpToDate(majorityBound, copy.endMark);

@@ -1,7 +1,7 @@
 /**
- * Copies the cluster's users and roles to a new server before it serves. Otherwise the server would accept
- * unauthenticated calls until it has caught up. Without TLS, any program could then send it forged log entries, and the
- * leader would never overwrite them if their terms matched.
+ * Copies the cluster's users and roles to a new server before it serves. Without them, the server would accept
+ * unauthenticated calls until it has caught up. Without TLS, any program could then send it forged log entries. If a
+ * forged entry had the same index and term as the leader's entry, the leader would never overwrite it.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { authSectionItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";

@@ -1,6 +1,6 @@
 /**
- * Announces that this member is forcing a new cluster, so that only one of several such members succeeds
- * (model/force-guard.ts).
+ * Announces to the peers that this member is forcing a new cluster. If several members try that at once, the
+ * announcements ensure that only one succeeds (model/force-guard.ts).
  */
 import { remoteFileChunkReader } from "../../../api/peer/member-files.ts";
 import { RaftKvError } from "../../../base/errors.ts";

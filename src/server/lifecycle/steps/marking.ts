@@ -20,9 +20,11 @@ import type { StepWithSideEffects } from "../model/step.ts";
 export type PersistedDecision = Extract<StepWithSideEffects, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
 /**
- * Stores a decision in a marker file or in the platform's cluster record. After storing a "fence" decision, always
- * rejects with the reason why the member must stop. A compare-and-swap conflict on the record is ignored, because the
- * next read of the record reveals it.
+ * Stores a decision in a marker file or in the platform's cluster record. A "fence" decision means that this member
+ * must stop serving, so after storing one, the function always rejects with the reason.
+ *
+ * If the compare-and-swap on the record fails, nothing is stored. That is not an error, because the member reads the
+ * record again for its next decision.
  */
 export async function persistDecision(
   location: StateLocation,

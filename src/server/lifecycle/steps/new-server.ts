@@ -50,13 +50,13 @@ export interface MemberSetupContext extends PortTlsSettings {
   readonly port: number;
   /** Additional peer ports, which differ from the main one in their port number or scheme (http or https). */
   readonly further?: NonNullable<PeerListenOptions["further"]>;
-  /** The process's open ports. If absent, the ports are closed once the files exist. */
+  /** Ports that stay open across startup steps. If absent, `whileHoldingPort` opens its own ports, and closes them afterwards. */
   readonly openPorts?: ListeningPorts;
   /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "storeLocally" | "events">;
-  /** The users against which calls are authorized until the files exist. If absent, authentication is disabled. */
+  /** The users that may make calls while the member has no data files yet. If absent, authentication is disabled. */
   readonly authority?: UserAuthView;
-  /** Settings for the calls that are answered before the files exist. */
+  /** Settings for answering calls while the member has no data files yet. */
   readonly options?: PortPolicy &
     Pick<
       ServerOptions,
@@ -71,7 +71,8 @@ export interface MemberSetupContext extends PortTlsSettings {
  * Meanwhile, health checks report the server as alive but not ready, and `raftkv status` shows "server 1 <whyWaiting>".
  * Calls that are not in `handlers` fail with "unavailable", so that a frontend looks for the leader elsewhere.
  *
- * Afterwards `handlers` are removed, but `newServer.openPorts` stay open.
+ * Afterwards, `handlers` are removed. If the caller supplied `newServer.openPorts`, those ports stay open for the next
+ * startup step. If not, the ports are closed.
  */
 export async function whileHoldingPort<T>(
   newServer: MemberSetupContext,
@@ -161,9 +162,9 @@ export async function serveStartupHandlers(
 }
 
 /**
- * Returns the HTTP handler of a member that has no files yet. If the port's JSON API is disabled, the handler refuses
- * every JSON call except Status. If it accepted them, they would be queued, and wrongly served once the member has
- * started.
+ * Returns the HTTP handler of a member that has no files yet. Client calls that this handler accepts are queued, and
+ * run once the member has started. So if the port's JSON API is disabled, this handler must already refuse JSON calls.
+ * Only the Status call stays available.
  */
 function startupHttpHandler(
   { options }: MemberSetupContext,
@@ -206,7 +207,7 @@ export async function checkDiskIsWritable({ fs, stateDirectory, id }: MemberSetu
 /**
  * Returns whether a server uses 64-bit member ids, as etcd does. For a server without a cluster yet, returns whether
  * its release supports them. All members must use the same kind of id. So if any initial member lacks support, the
- * whole cluster falls back to reporting each server id plus one as the etcd member id.
+ * whole cluster uses small ids: etcd's API shows server 0 as member 1, server 1 as member 2, and so on.
  */
 export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
   return clusterId === ""
@@ -214,7 +215,10 @@ export function usesEtcdStyleMemberIds({ clusterId, longIds, supportedVersion }:
     : Boolean(longIds);
 }
 
-/** Throws "no leader", which etcd's clients retry. After UNIMPLEMENTED they would give up. */
+/**
+ * Handles an etcd call that a starting member cannot serve yet. etcd's clients retry after "no leader". Without a
+ * handler, the call would fail with UNIMPLEMENTED, and they would give up.
+ */
 function throwNoLeaderError(): never {
   throw etcdError("no leader");
 }

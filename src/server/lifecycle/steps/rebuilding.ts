@@ -7,8 +7,9 @@
  *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
  *   4. Without a leader, replace a lost state file when all voters answer (term-poll.ts).
  *
- * A copy of a running member begins each attempt with that term poll (copied-member.ts). No file is discarded before a
- * repair succeeds, because it may have the last copy of an entry.
+ * If the files were copied from a running member, each attempt first polls the voters to see whether the copy can be
+ * used (copied-member.ts). No file is discarded before a repair succeeds, because it may have the last copy of an
+ * entry.
  */
 import { NO_USERS } from "../../../auth/guard.ts";
 import {
@@ -73,7 +74,7 @@ const RECOVERY_ORDER_ADVICE = "run the command that the members log when they ha
 export interface FileRepairContext extends MemberSetupContext {
   readonly files: ServerPaths;
   readonly process: MemberComponents;
-  /** Called after each repair attempt for which the other members could not supply the data. */
+  /** Called whenever a repair attempt fails because the other members could not supply the data. */
   readonly onWaiting?: () => void;
 }
 
@@ -101,7 +102,8 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
     const damaged = await readDamagedFile(fs, damage.path);
     let left: StorageDamage | null = damage;
     // Do not truncate a damaged log tail in copied files. After a truncation, the member abstains until it has received
-    // the lost entries again. That may never happen if all members start from copies, because none may have them.
+    // the lost entries again. If all members start from copies, those entries might exist nowhere, and it would abstain
+    // forever.
     const cuts = (await findUsableStateIfFilesWereCopied(server)) === null ? [truncateDamagedLogTail] : [];
     for (const repair of [repairStateFileBitFlip, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
@@ -112,8 +114,8 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
       ...damaged,
       bytes: damaged.bytes.subarray(0, maxCopyBytes),
     });
-    // Mention the saved copy only if it is a copy of the file that the error names. If the error is about a missing
-    // file, the saved copy is of the state file.
+    // Mention the saved copy only if it is a copy of the file that the error names. If that file is missing,
+    // `damage.path` falls back to the state file, so the state file was saved instead.
     const isCopy = damaged.bytes.length > 0 && pathOfFileError(damage.error) === damage.path;
     const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
@@ -299,9 +301,9 @@ function adviceForDamagedSoleVoter({ process }: FileRepairContext, learner: Serv
 }
 
 /**
- * Returns the addresses of peers that may help with a repair: the members of `configuration`, and the contacts from the
- * flags. If the configuration is lost, the other servers in the same state directory take its place. Returns no address
- * if the configuration lists only this member.
+ * Returns the addresses of peers that may help with a repair: the members of `configuration`, and the addresses given
+ * in the flags. If the configuration is lost (empty), the servers that share this state directory are assumed to be the
+ * members. Returns no address if the configuration lists only this member.
  */
 async function knownPeerAddresses(
   server: FileRepairContext,

@@ -87,8 +87,9 @@ export async function rejoin(server: MemberSetupContext, cluster: ClusterToRejoi
       { hardState },
     );
   };
-  // Answer FetchValues during the rejoin. A leader that is repairing a damaged value asks every member for a copy.
-  // Until all have answered, it may be unable to send a checkpoint or commit, which would block this rejoin.
+  // Answer FetchValues during the rejoin, to avoid a deadlock. A leader with a damaged value asks every member for a
+  // copy, and waits for all answers. Without the value, the leader may be unable to send a checkpoint or to commit, and
+  // this rejoin needs both.
   await whileHoldingPort(server, create, {
     FetchValues: fetchValuesHandler(fs, serverPaths(stateDirectory, id), cluster.clusterId),
   });
@@ -217,8 +218,9 @@ async function planLegacyRejoin(
   checkVotersAllowRejoin(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
   await copyUsersFromPeer(server, clusterId, latest.address);
-  // This member rejoins with a term above the leader's, which would depose the leader and stop writes for an election
-  // timeout. To avoid that pause, first move the cluster to the higher term with a leadership transfer.
+  // To avoid voting twice in a term, this member rejoins with a term above all voters' terms
+  // (legacy/rejoin-by-term.ts). That term would depose the leader, and stop writes for an election timeout. To avoid
+  // the pause, first move the cluster to the higher term with a leadership transfer.
   const [leader, successor] = [true, false].map((leads) =>
     voters.find(({ role }) => (role === "leader") === leads),
   );

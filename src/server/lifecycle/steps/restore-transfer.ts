@@ -14,7 +14,10 @@ import type { RestoreArgs } from "../../../../proto/raft.ts";
 const CHUNK_BYTES = 256 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
 const BACKUP_OFFER_INTERVAL_MS = 2000;
-/** The pause after a transfer. It is long because reading the backup may be expensive. */
+/**
+ * After a transfer, the sender offers the backup again, in case the transfer or the restore has failed. The delay is
+ * long because reading the backup may be expensive.
+ */
 const RESEND_DELAY_MS = 15_000;
 
 export interface BackupUploadOptions {

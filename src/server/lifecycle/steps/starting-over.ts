@@ -80,8 +80,9 @@ async function discardFilesAndRejoin(
 ): Promise<void> {
   const { id, stateDirectory, peerListenOptions } = process.options;
   const files = serverPaths(stateDirectory, id);
-  // If a write finds the disk full, delete segment files to make space. No data is lost, because the leader's copy has
-  // already been verified. After a crash, the next start detects the missing segments as damage.
+  // If a write finds the disk full, delete segment files to make space. No data is lost, because outgrown-disk.ts has
+  // verified that the leader's snapshot is intact. After a crash, the next start detects the missing segments as
+  // damage.
   const fs = retryingFileSystem(plainFs, async (error) => {
     const name = (await plainFs.listDirectory(files.directory))?.find(isSegmentFile);
     if (name === undefined) throw error;
@@ -89,7 +90,7 @@ async function discardFilesAndRejoin(
   });
   const server = { ...process, ...peerListenOptions, fs, id, stateDirectory };
   const kept = new Set(process.incidents.directoriesNeedingReview().map(({ path }) => path));
-  // Enable authentication without users, so that only members are admitted during the rejoin.
+  // During the rejoin, act as if authentication were enabled and no user existed. That admits members, but no clients.
   const authority = { ...NO_USERS, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
   try {

@@ -8,11 +8,12 @@
  * process cannot vote either: it has ended, since this process holds the port. A member that has lost its state file
  * also skips further terms, in case the candidate has lost its state file too (lost-state.ts).
  *
- * Entries. The member needs an upper bound for the entries that it may have acknowledged. It neither campaigns with nor
- * votes for a log that ends below the bound (rule P17).
+ * Entries. The member needs an upper bound for the entries that it may have acknowledged. It does not campaign until
+ * its own log reaches the bound, and it votes only for candidates whose logs do (rule P17).
  * - After a lost state file, the bound is the recorded end of the log, as at any start.
- * - For copied files, the bound is the most complete log that any voter has, or knows that it has lost. Each entry that
- *   the original helped to commit is also on another voter, unless that voter runs from a copy too.
+ * - For copied files, the bound is the end of the most complete log among the voters. A voter that has lost its log
+ *   tail reports where its log used to end. The member may have helped to commit entries after its files were copied.
+ *   Each of those entries is also on another voter, unless that voter runs from a copy too.
  *
  * For example, a copy ends at entry 90 in term 4, and the other voters report terms 5 and 6 and logs up to 100 and 120.
  * The member adopts term 6, and its bound is entry 120. An ordinary election follows. A candidate whose log reaches all
@@ -31,22 +32,26 @@ import { laterPosition } from "../../../engine/storage/rebuild/log-end.ts";
 
 const PEER_ANSWER_TIMEOUT_MS = 2000;
 /**
- * The minimum uptime for a voter to count towards a running majority. If it has only just started, the unreachable
- * voters may be starting too, and are worth waiting for.
+ * A member with copied files may stop waiting for unreachable voters once a majority is up. A voter counts toward that
+ * majority only after this uptime. If it has only just started, the unreachable voters may be starting too, and are
+ * worth waiting for.
  */
 const MIN_UPTIME_TO_COUNT_IN_MAJORITY_MS = 1000;
 
 export interface TermPollResult {
-  /** The other voters that have not answered. */
+  /** The other voters that have not answered the poll. */
   readonly unreachableVoters: Configuration;
   readonly hasLeader: boolean;
   readonly highestTerm: Term;
   /**
-   * The highest log position that any other voter has, or had before it lost entries; null unless all of them have
-   * reported one.
+   * The highest log position among the other voters; null unless all of them have reported one. A voter that has lost
+   * its log tail counts with the position where its log used to end.
    */
   readonly highestLogPosition: LogPosition | null;
-  /** The highest log position among the responding voters; null unless the running voters and this member form a majority. */
+  /**
+   * The highest log position among the voters that have answered. Null unless a majority is up. That majority consists
+   * of this member and the voters that pass `countsTowardRunningMajority`; merely answering is not enough.
+   */
   readonly highestPositionIfMajorityIsUp: LogPosition | null;
 }
 

@@ -25,7 +25,10 @@ export class CommittedLog {
     return this.#entries[index - 1]?.term;
   }
 
-  /** Returns the entries that were committed before any server committed in `term` or later. */
+  /**
+   * Returns the start of the committed log, up to but excluding the first entry that was committed during `term` or
+   * later. What counts is the committing server's term, not the entry's own term.
+   */
   entriesCommittedBeforeTerm(term: Term): readonly Entry[] {
     const end = this.#commitTerms.findIndex((committedIn) => committedIn >= term);
     return end < 0 ? this.#entries : this.#entries.slice(0, end);

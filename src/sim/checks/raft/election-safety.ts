@@ -55,9 +55,9 @@ export class ElectionSafetyChecker {
   }
 
   /**
-   * Called when server `id` loses its disk and restarts in `currentTerm`. Forgets the votes that it cast for itself in
-   * higher terms. Voting in those terms again is safe: no other server knows of them, and the candidacies ended with
-   * the old process.
+   * Called when server `id` loses its disk and restarts in `currentTerm`. Before the loss, it may have campaigned in
+   * higher terms that no other server has heard of. This method forgets its votes for itself in those terms. Voting in
+   * them again is safe, because the campaigns ended with the old process.
    */
   onDiskReplaced(id: MemberId, { currentTerm }: HardState): void {
     for (const [vote, candidate] of this.#votesByVoterAndTerm) {
@@ -123,8 +123,8 @@ export class ElectionSafetyChecker {
   }
 
   #checkCaughtUpSinceJoin(id: MemberId): void {
-    // The server needs the last entry that was committed when it joined. It is enough that this entry was durable once,
-    // because the server may have caught up and later lost its log tail.
+    // The server must have stored the last entry that was committed when it joined. It need not still have that entry:
+    // it may have caught up, and later lost its log tail.
     const needed = this.#commitIndexAtJoin.get(id) ?? 0;
     const term = this.#committedLog.termAt(needed) ?? 0;
     check(

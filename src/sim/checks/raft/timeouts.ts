@@ -9,7 +9,7 @@ import type { Timeline } from "../../world/timeline.ts";
 import { describeConfiguration, type ConfigurationTracker } from "./configurations.ts";
 import { check } from "../violation.ts";
 
-/** The longest election timeout, measured by a clock that runs 10 % slow. */
+/** The longest election timeout (300 ms), plus 10 % because a server's clock may run slow. */
 export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
 /** The slack added to each timeout: a few ticks of the server and a few turns of its event loop. */
 const TIMEOUT_SLACK_US = 200_000;
@@ -32,7 +32,7 @@ export interface ServerViewForTimeoutChecks {
 
 interface ServerTimestamps {
   resumedAtUs: number;
-  /** When the server's election timer was last reset, or the server was last unable to campaign. */
+  /** When the server's election timer was last reset. Each moment at which the server may not campaign counts as a reset. */
   electionTimerResetAtUs: number;
   leaderTransferFailedAtUs: number;
   /** When the server was first seen not to lead; null while it leads. */
