@@ -11,8 +11,8 @@ import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 const READ_RETRY_DELAY_MS = 100;
 
 /**
- * One log read is limited to the bytes that the transfer rate limit allows in this many seconds. Snapshot transfers
- * share that rate limit, so a larger read would starve them.
+ * One log read is limited to the transfer rate multiplied by this time, for example to 1 MB at 16 MB/s. Snapshot
+ * transfers share the rate limit, so a larger read would starve them.
  */
 const RATE_LIMIT_BURST_SECONDS = 1 / 16;
 

@@ -1,13 +1,13 @@
 /**
  * Decides which turns of a node run housekeeping: answering reads, taking snapshots, freeing space, and other work that
- * follows a state change. Most turns only pass messages and entries on, and skip it.
+ * follows a state change. Most turns only move messages and entries, and need no housekeeping.
  *
  * Some housekeeping depends on time or on other members, so it also runs periodically: often when busy, and seldom when
  * idle.
  */
 import { READ_APPLY_TIMEOUT_MS } from "./linearizable-reads.ts";
 
-/** A node is idle after this long without work. All pending reads have timed out by then. */
+/** A node is idle after this long without work. The time exceeds the read timeout, so an idle node has no pending reads. */
 const IDLE_AFTER_MS = READ_APPLY_TIMEOUT_MS + 300;
 const RUN_INTERVAL_WHEN_BUSY_MS = 100;
 const RUN_INTERVAL_WHEN_IDLE_MS = 1000;

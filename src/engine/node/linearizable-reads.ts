@@ -29,7 +29,7 @@ import type { Transport } from "./transport.ts";
 
 /** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
 export type ReadReadiness =
-  /** The state includes every write acknowledged before the call. The caller must read it at once. */
+  /** The state machine now includes every write that completed before the read was requested. Read it without delay. */
   | { readonly kind: "ready" }
   /** This server knows no leader, or has just lost its leadership. */
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
@@ -47,9 +47,12 @@ export type ReadReadiness =
 
 /** The two stages of confirming leadership. Both promises resolve to whether this server leads. */
 export interface LeadershipConfirmation {
-  /** Resolves when a majority has acknowledged this leader since the read began. */
+  /** Resolves when a majority has confirmed this server's leadership since the read began. */
   readonly majorityAcknowledged: Promise<boolean>;
-  /** Resolves when this server has also applied every write acknowledged before the call. */
+  /**
+   * Resolves to true when the leadership is confirmed, and this server has applied every write that completed before
+   * the read began.
+   */
   readonly waitUntilApplied: () => Promise<boolean>;
 }
 
@@ -345,8 +348,9 @@ export class LinearizableReads {
   }
 
   /**
-   * Creates the `resume` function for the reads in `late`, which timed out before their read index was applied. The
-   * function waits again for the same index. Reads that resume concurrently share one new group.
+   * The reads in `late` timed out before their read index was applied. Returns their `ReadReadiness.resume` callback,
+   * which waits again for the same index. Reads that call it concurrently wait together, in one new
+   * `ConfirmedReadGroup`.
    */
   #createCallbackToKeepWaiting(late: ConfirmedReadGroup): () => Promise<ReadReadiness> {
     let group: ConfirmedReadGroup | null = null;

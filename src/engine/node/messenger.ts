@@ -97,8 +97,9 @@ export class Messenger {
   }
 
   /**
-   * Stops the node and returns the error if `incarnation` is newer than the node's own. The node's files have then been
-   * replaced, so it must not vote or acknowledge entries. Otherwise returns null.
+   * An `incarnation` newer than the node's own means that the member has rejoined with another data directory. This
+   * node runs on the obsolete directory, and must not vote or acknowledge entries. In that case, stops the node and
+   * returns the error. Returns null if the node's incarnation is current.
    */
   #failIfStaleIncarnation(incarnation: number = 0): EarlierIncarnationError | null {
     if (incarnation <= this.#node.incarnation) return null;

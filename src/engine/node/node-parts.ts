@@ -24,7 +24,7 @@ export interface NodeLimits {
 
 /** Limits on the history that automatic compaction keeps (maintenance/compactor.ts). Slow readers may pin slightly more. */
 export interface HistoryLimits {
-  /** The number of key changes to keep. */
+  /** The number of key changes to keep. A revision that changes three keys counts as three. */
   readonly revisions: number;
   /** The disk space that old versions of keys may use. */
   readonly bytes: number;
@@ -48,9 +48,12 @@ export interface SnapshotOptions {
    * limited to half of `bytes`.
    */
   readonly keepEntries: number;
-  /** Whether an idle server also retains `keepEntries` entries. */
+  /**
+   * By default, an idle server may discard its whole log to save disk space. If this is set, it retains `keepEntries`
+   * entries.
+   */
   readonly keepsWhenQuiet?: boolean;
-  /** The combined rate limit for sending snapshots and compacted log entries to followers. */
+  /** The rate limit that snapshot transfers share with the old entries that followers are sent from retained log files. */
   readonly transferBytesPerSecond: number;
   /** The size of a snapshot chunk, at most MAX_LEGACY_OR_BACKUP_CHUNK_BYTES. */
   readonly chunkBytes: number;
@@ -62,7 +65,10 @@ export interface SnapshotOptions {
 export interface FileRetentionOptions {
   /** The disk space that held files may use. A large store gets a larger budget, in proportion to its size. */
   readonly budgetBytes: number;
-  /** How long replaced files are kept so that an external tool can finish copying a small store. 0 disables this. */
+  /**
+   * How long replaced files are kept so that an external tool can finish copying the data directory. More time is added
+   * in proportion to the store's size. 0 disables this.
+   */
   readonly keepForExternalDirCopyMs: number;
 }
 
@@ -76,7 +82,7 @@ export interface NodeMetricsRecorder {
   recordFailedRead(): void;
   /** Called after each step that frees compacted versions. */
   recordCompactionStep(durationMs: number): void;
-  /** Called when no more compacted versions can be freed. */
+  /** Called after a step that freed no compacted versions, usually because none are left or the rest are pinned. */
   recordCompactionEnd(): void;
   recordSnapshotSave(durationMs: number): void;
 }
@@ -85,7 +91,7 @@ export interface NodeMetricsRecorder {
 export interface NodeDependencies {
   readonly raftOptions: RaftOptions;
   readonly tickMs: number;
-  /** An id that is unique to each run of a member's process. Defaults to 0. */
+  /** Distinguishes this process from the member's earlier processes. If it is omitted, every run has the id 0. */
   readonly runId?: number;
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
@@ -117,7 +123,7 @@ export interface NodeDependencies {
   readonly onFailure: (error: unknown) => void;
 }
 
-/** Hooks into the node's event loop. */
+/** Callbacks that the node calls from its event loop. */
 export interface NodeObserver {
   /** Called before each turn. Commands proposed here are included in that turn's batch. */
   beforeTurn?(): void;
@@ -130,8 +136,8 @@ export interface NodeObserver {
   /** Called when a membership change has been applied. */
   reconfigured?(entry: Entry, before: Configuration, after: Configuration): void;
   /**
-   * Called after each turn that runs housekeeping. A turn always does so if it applies an entry, or if the term or
-   * leader changes.
+   * Called after each turn that runs housekeeping. That includes every turn that applies an entry, or in which the term
+   * or leader changes.
    */
   afterTurn?(): void;
   /**

@@ -33,11 +33,11 @@ export interface SnapshotChunk {
   readonly info: SnapshotInfo;
   /** The position of `data` in the snapshot file, in bytes. */
   readonly offset: number;
-  /** The chunk's bytes, at most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
+  /** The chunk's bytes, at most MAX_CHECKPOINT_CHUNK_BYTES. An empty chunk only asks for the receiver's `nextOffset`. */
   readonly data: Uint8Array;
   /**
-   * Identifies the leader's process. The receiver accepts the chunk only after checking that this process's log has not
-   * diverged from its own (checks/history-guard.ts).
+   * Identifies the leader's process. A follower accepts chunks only from a process whose log it has already checked for
+   * divergence (checks/history-guard.ts).
    */
   readonly runId?: number | undefined;
 }
@@ -60,8 +60,8 @@ export interface ReadIndexRequest {
    */
   readonly asker?: ReadRequester;
   /**
-   * The run id of the leader process that this request is meant for. The sender has checked that its log has not
-   * diverged from that process's log. A process with another run id refuses the request.
+   * Identifies the leader process whose log the sender has checked for divergence (checks/history-guard.ts). If the
+   * leader has restarted since, its `runId` differs, and it refuses the request.
    */
   readonly runId?: number | undefined;
 }
@@ -77,7 +77,7 @@ export interface ReadIndexReply {
   readonly indexTerm?: Term;
 }
 
-/** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). From cluster version 2 on. */
+/** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). Requires cluster version 2. */
 export interface HashStateRequest {
   readonly kind: "hashState";
   readonly index: LogIndex;
@@ -93,7 +93,7 @@ export interface HashStateReply {
   readonly isPast: boolean;
 }
 
-/** Asks any member for copies of damaged values (repair/value-repair.ts). Earlier releases do not answer. */
+/** Asks any member for copies of damaged values (repair/value-repair.ts). Releases without value repair do not answer. */
 export interface FetchValuesRequest {
   readonly kind: "fetchValues";
   readonly values: readonly ValueIdentity[];
@@ -103,7 +103,10 @@ export interface FetchValuesReply {
   readonly kind: "fetchValuesReply";
   /** The values in request order. A value is empty if the member has no intact copy. */
   readonly values: readonly Uint8Array[];
-  /** Whether the member may still have a missing value, in a file that it cannot read now or has not finished searching. */
+  /**
+   * Whether asking again may yield more values, because the member has a file that it cannot read now or has not
+   * finished searching.
+   */
   readonly mayHaveMore?: boolean;
   readonly revision: Revision;
   readonly compactedRevision: Revision;

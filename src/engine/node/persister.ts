@@ -17,10 +17,7 @@ export class Persister {
   #writeInFlight: Promise<void> | null = null;
   #hasFailed = false;
 
-  /**
-   * `onPersisted` receives the sequence number of the last group that is durable. After `onFailure` nothing more is
-   * written.
-   */
+  /** `onPersisted` receives the sequence number of the last batch that is durable. After `onFailure` nothing more is written. */
   constructor(
     storage: Storage,
     onPersisted: (sequence: number) => void,

@@ -28,7 +28,10 @@ const ASSUME_LOW_LATENCY_FOR_MS = 500;
  */
 const THROTTLED_APPEND_INTERVAL_MS = 5;
 
-/** If a link delivers a large batch within this time, it counts as high-bandwidth for the next BANDWIDTH_WINDOW_MS. */
+/**
+ * This time has two uses. A link counts as high-bandwidth if it delivers a large batch within this time. The link also
+ * keeps that rating for this long.
+ */
 const BANDWIDTH_WINDOW_MS = 250;
 
 const MESSAGES_PER_ROUND_TRIP = 100;
@@ -56,8 +59,8 @@ export class AppendPacer {
   #highBandwidthUntilMs = -Infinity;
 
   /**
-   * `roundTrips` is the number of network round trips between a request and its reply. `batchBytes` is the normal size
-   * limit of a message.
+   * `roundTrips` multiplies LOW_LATENCY_RTT_MS, for requests whose receiver makes a network call of its own before it
+   * replies. `batchBytes` is the normal size limit of a message.
    */
   constructor(
     clock: Pick<Clock, "nowMs" | "setTimer">,

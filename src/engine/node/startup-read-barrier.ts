@@ -8,7 +8,7 @@
  *   - Any read index obtained since the restart.
  *
  * A read index may refer to a new leader's no-op that never commits, and an idle cluster may then never reach that
- * index. So the server keeps requesting read indexes until it has reached one.
+ * index. So the server keeps requesting read indexes until it has applied its log up to any of them.
  */
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
@@ -26,7 +26,10 @@ import type { NodeContext } from "./node-parts.ts";
  * which entries are committed.
  */
 const COMMIT_INDEX_SAVE_INTERVAL_MS = 100;
-/** Every Nth save of the commit index also fsyncs the end mark, the file that records the position of the log's last entry. */
+/**
+ * The timer that saves the commit index has a second job. On every Nth run, it fsyncs the end mark, a separate file
+ * that records how far the log was synced.
+ */
 const COMMIT_INDEX_SAVES_PER_FSYNC = 10;
 /** The delay between two requests for a read index. */
 const READ_INDEX_RETRY_MS = 50;
@@ -103,8 +106,8 @@ export class StartupReadBarrier {
   async saveCommitIndexOnShutdown(): Promise<void> {
     const { machine, raft } = this.#context;
     await this.#latestCommitIndexSave;
-    // If the previous run crashed and this run has not caught up since, clients may have read beyond the index saved
-    // here.
+    // `coversServed` tells the next run that no client has read beyond the saved index. It is false if the previous run
+    // crashed and this run has not caught up since.
     const coversServed = this.#indexToApplyBeforeReads <= raft.status().commitIndex;
     const index = Math.max(
       machine.appliedIndex,

@@ -79,8 +79,8 @@ export class Ticker {
       this.#ticksToSleep(Math.ceil(PROCESS_PAUSE_THRESHOLD_MS / tickMs)),
       MAX_SLEEP_MS / tickMs,
     );
-    // When a sleep is cut short, its planned length must still cover the ticks that have already passed. Otherwise the
-    // timer would appear to be late, which is taken for a process pause.
+    // Never shorten a sleep to less than the time already slept. If a sleep of 10 ticks were cut to 1 after 6 ticks,
+    // the timer would seem to be 5 ticks late, and a late timer is taken for a process pause.
     const slept = Math.min(this.#plannedSleepTicks, Math.ceil((nowMs - this.#tickedUntilMs) / tickMs));
     this.#plannedSleepTicks = Math.floor(Math.max(1, wanted, slept));
     const dueMs = this.#tickedUntilMs + this.#plannedSleepTicks * tickMs;

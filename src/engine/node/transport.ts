@@ -27,9 +27,9 @@ export interface Transport {
    * closes the connection without calling `onEnd`.
    */
   connectToDetectPeerExit(to: MemberId, onEnd: (end: DisconnectReason) => void): () => void;
-  /** Returns how long ago `to` last read a part of a large request; null if it never has. */
+  /** Returns how long ago the upload of a large request to member `to` last made progress, or null if none ever has. */
   sinceProgressMs?(to: MemberId): number | null;
-  /** Connects to the other members without the usual pause between attempts. Returns how many are reachable now. */
+  /** Connects to the other members, skipping the reconnect backoff. Returns how many are reachable now. */
   reachPeers?(): number;
   close(): void;
 }

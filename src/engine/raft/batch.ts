@@ -25,7 +25,7 @@ export type LogWrite =
    * exceeds the snapshot's index.
    */
   | { readonly kind: "compact"; readonly snapshot: LogPosition; readonly through: LogIndex }
-  /** Makes a snapshot from the leader the current one, and then empties the log. The next entry follows the snapshot's index. */
+  /** Switches to a snapshot that the leader has sent, and then empties the log. The next entry follows the snapshot's index. */
   | { readonly kind: "install"; readonly snapshot: LogPosition };
 
 /** What has to become durable, in this order: the hard state, then each change of the log. */

@@ -20,7 +20,8 @@ export class ConfigurationHistory {
 
   /**
    * Starts with the recovered configuration. Its index is that of the last configuration entry that the snapshot
-   * covers. If that entry has been compacted, the index of the log's base is used as an upper bound.
+   * covers. If that entry has been compacted, its index is unknown, so the last compacted index (`log.base`) stands in
+   * for it.
    */
   constructor({ log, snapshot, configuration, configurationFrom = 0 }: PersistentState) {
     const entries = configurationEntriesOf(log);

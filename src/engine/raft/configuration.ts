@@ -1,6 +1,6 @@
 /**
  * The members of the cluster (dissertation chapter 4). A configuration is an entry of the log. Each server uses the
- * latest one in its log, committed or not. A change adds, promotes, moves or removes a single server, so any majority
+ * latest one in its log, committed or not. A change adds, promotes or removes a single server, or changes its address. So any majority
  * of the voters before it overlaps with any majority after it.
  */
 import type { Member, MemberId } from "./entry.ts";
@@ -25,7 +25,10 @@ export type ConfigurationChange =
 
 /** Why a change was refused. Nothing was changed. */
 export type MembershipChangeRefusal =
-  /** This leader's no-op entry is not committed yet, or has reached too few voters of the new configuration. Retry soon. */
+  /**
+   * Either this leader's no-op entry is not committed yet, or too few voters are caught up to form a majority after the
+   * change (`isMajorityCaughtUp`). Retry soon.
+   */
   | "notReady"
   /** The previous change is not committed yet. */
   | "inProgress"

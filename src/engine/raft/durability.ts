@@ -4,7 +4,7 @@ import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
 import type { LogPosition } from "./snapshot-position.ts";
 
-/** The last log index that will be durable once the batch of disk writes numbered `sequence` is synced. */
+/** The last log index that will be durable once the batch of disk writes numbered `writeSequence` is synced. */
 interface UnsyncedLogEnd {
   readonly writeSequence: number;
   lastIndex: LogIndex;

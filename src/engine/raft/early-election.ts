@@ -2,13 +2,14 @@
  * An early election starts without waiting for the election timeout. It happens when the leader's process appears to
  * have crashed (rule E12), or when members without a leader reconnect to each other (rule E15).
  *
- * All followers notice a crash at the same moment, so they would split the vote. A fixed ranking prevents that: a
- * server grants a pre-vote only to a higher-ranked rival, and then withdraws. For example, if servers 1 and 2 have
- * equal logs and timeouts, server 2 withdraws in favour of server 1. The ranking applies for only one election timeout,
- * because the highest-ranked server may be unable to reach a majority.
+ * All followers notice a crash at the same moment, so they would split the vote. To prevent that, servers are ranked by
+ * the most up-to-date log, then the shortest election timeout, then the lowest id. A server grants a pre-vote only to a
+ * higher-ranked rival, and then withdraws. For example, if servers 1 and 2 have equal logs and timeouts, server 2
+ * withdraws. The ranking applies for only one election timeout, because the highest-ranked server may be unable to
+ * reach a majority.
  *
- * A server may wrongly suspect a crash, so it does not pass its suspicion on. Servers that still hear from the leader
- * deny its pre-votes.
+ * A server may be wrong about the crash, so each server must detect it for itself. Servers that still hear from the
+ * leader deny all pre-votes.
  */
 import type { RequestVote } from "./message.ts";
 import type { RaftState } from "./state.ts";
@@ -31,8 +32,8 @@ export function delayPreVoteToLetRivalWin(state: RaftState): void {
 }
 
 /**
- * Suspends the retries of an early election while this candidate waits for votes. The votes may be late only because
- * the voters' disks are slow, and then a new election would not help.
+ * Suspends the retries of an early election while this candidate waits for votes. If slow disks are delaying the votes,
+ * a new election would not help.
  */
 export function suspendElectionRetry(state: RaftState): void {
   if (state.earlyElection !== null) state.earlyElection.preVoteRetryTick = Infinity;

@@ -47,8 +47,8 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
 }
 
 /**
- * Starts an election at once when a peer becomes reachable, unless there is a leader. Peers often reconnect at the same
- * moment, so the fixed candidate order of early-election.ts prevents split votes.
+ * Starts an election at once when a peer becomes reachable, unless there is a leader. Several servers often do this at
+ * the same moment. The ranking in early-election.ts keeps them from splitting the vote.
  */
 export function handlePeerReconnected(state: RaftState): void {
   if (state.leaderId !== null || state.role.kind === "candidate") return;
@@ -91,7 +91,7 @@ function mayCampaign({ id, isVoter, configurations, commitIndex }: RaftState): b
   return findMemberById(configurations.at(latestIndex - 1), id)?.voter === true;
 }
 
-/** Waits for another leader, because this server cannot campaign. */
+/** Used when this server may not campaign. It becomes a follower without a leader, until another server is elected. */
 function forgetLeader(state: RaftState): void {
   state.earlyElection = null;
   state.resetElectionTimer();
@@ -172,7 +172,8 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  */
 function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
   if (hasLiveLeader(state)) return;
-  // Ignore an outdated request, and one from a removed server. Campaigning could interrupt an election in progress.
+  // A request that is outdated or comes from a removed server is no reason to campaign. A needless campaign could
+  // interrupt an election in progress.
   if (rival.term <= state.currentTerm || !state.configurations.voters.includes(rival.candidateId)) return;
   if (state.earlyElection !== null || state.lastRivalPreemptionTerm === state.currentTerm) return;
   state.lastRivalPreemptionTerm = state.currentTerm;
@@ -182,8 +183,9 @@ function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {
 }
 
 /**
- * Follows up on a rival's pre-vote request during an early election. If this server granted the pre-vote, it stops
- * campaigning. If this server ranks higher, it requests the rival's pre-vote again.
+ * Follows up on a rival's pre-vote request during an early election (early-election.ts). If this server granted the
+ * pre-vote, it stops campaigning. If it is the better candidate (`outranksCandidate`), it requests the rival's pre-vote
+ * again.
  */
 function yieldToRivalOrAskItAgain(state: RaftState, rival: RequestVote, isGranted: boolean): void {
   const isCampaigning = state.role.kind === "preCandidate";

@@ -1,6 +1,6 @@
 /**
- * Encodes entries as LogEntry messages (raft.proto), for the disk and for peers. A command is already encoded as fields
- * of that message, so its bytes are copied unchanged after the term.
+ * Encodes entries as LogEntry messages (raft.proto), for the disk and for peers. A command's bytes are already a
+ * LogEntry that lacks only the term. Encoding therefore just puts the term field in front of them.
  */
 import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -64,8 +64,8 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
     if (tag === integerTag(TERM_FIELD)) {
       const isFirst = cursor.offset === start + 1;
       term = cursor.readInteger();
-      // If the term is the first field, exclude it from the command's bytes. Otherwise it stays, and the command
-      // decoder ignores it.
+      // The term and the command are fields of the same message. The term normally comes first, so the command is the
+      // rest. A term in any other position stays in the command's bytes, where the command decoder ignores it.
       if (isFirst) commandStart = cursor.offset;
     } else if (tag === integerTag(KIND_FIELD)) kind = cursor.readInteger();
     else if (tag === bytesTag(MEMBERS_FIELD)) (members ??= []).push(decodeMember(cursor.readBytes()));

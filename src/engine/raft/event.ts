@@ -40,7 +40,7 @@ export type StepDownReason =
   | "noQuorum"
   /** The leader's disk is full, while other members have free space. */
   | "diskFull"
-  /** The leader cannot serve requests, and the other members can form a majority without it. */
+  /** The leader resigned, for example because its entries did not reach the followers (node/checks/leader-fitness.ts). */
   | "gaveWay"
   /** A leader was removed from the cluster. */
   | "removed";

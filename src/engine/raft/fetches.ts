@@ -43,9 +43,11 @@ export function evictCachedEntries(state: RaftState): void {
  * Asks the driver to read a follower's next entries from disk. Does nothing if a fetch is pending or the follower is
  * not responding.
  *
- * One fetch may read enough bytes for several messages. A disk read takes several turns, so with one message per fetch
- * the follower would never catch up with a busy leader. The number of entries is still limited to one message's worth,
- * because decoding them delays client requests.
+ * A fetch has two limits:
+ *
+ * - Its byte limit covers several messages. A disk read takes several turns, so a follower that got only one message of
+ *   large entries per read would never catch up with a busy leader.
+ * - Its entry limit is that of a single message, because decoding many small entries delays client requests.
  */
 export function fetchEntriesForFollower(
   state: RaftState,

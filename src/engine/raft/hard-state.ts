@@ -2,7 +2,8 @@ import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { type LogPosition, isLessUpToDate } from "./snapshot-position.ts";
 
 /**
- * Raft's persistent state (figure 2) except for the log. It is durable before any message that depends on it leaves.
+ * Raft's persistent state (figure 2), except for the log. The server syncs a change before it sends any message that
+ * depends on the change.
  */
 export interface HardState {
   /** The latest term that this server has seen. It only grows. */
@@ -19,8 +20,8 @@ export interface HardState {
   readonly abstainsUntil: LogPosition | null;
   /**
    * Set if the server has lost the tail of its log, but not its votes. `abstainsUntil` is then the position at which
-   * the log used to end. The server does not campaign, and votes only for candidates whose logs are at least that up to
-   * date.
+   * the log used to end. The server does not campaign, but may vote for a candidate whose log is not behind that
+   * position.
    */
   readonly hasLostEnd?: true;
 }
@@ -40,8 +41,9 @@ export function hardStateOfJoiner(term: Term, id: MemberId, index: LogIndex): Ha
  * Returns the hard state of a server whose disk was replaced. `highestTerm` is the highest term among all other
  * servers.
  *
- * The server abstains until it stores an entry from a later term. That entry's leader was elected without this server's
- * vote, and so has every committed entry. If `highestTerm` is 0, nothing has been committed, and the server need not
+ * The server abstains until it stores an entry from a later term. The leader of that term was elected without this
+ * server's vote, so its log contains every committed entry. If `highestTerm` is 0, nothing has been committed, and the
+ * server need not
  * abstain.
  */
 export function hardStateAfterDiskLoss(highestTerm: Term, id: MemberId): HardState {

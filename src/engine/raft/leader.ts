@@ -246,12 +246,13 @@ export function sendFetchedEntries(
 }
 
 /**
- * Returns whether replication to follower `peer` can be delayed: none of its clients is waiting, and the other voters
- * form a quorum without it. Two kinds of voters do not count towards that quorum:
+ * Returns whether replication to follower `peer` can be delayed. No client connected to `peer` may be waiting for the
+ * entries, and the other voters must form a quorum without `peer`. Two kinds of voters do not count towards that
+ * quorum:
  *
- *   - A voter that lacks committed entries. Relying on such a slow voter would keep delaying commits.
- *   - A voter with a longer election timeout than `peer`. The shorter timeout makes `peer` the preferred next leader,
- *     but if its log fell behind that voter's, it would lose the election.
+ *   - A voter that lacks committed entries. It is slow, so relying on it would keep delaying commits.
+ *   - A voter with a longer election timeout than `peer`. A shorter timeout marks `peer` as the preferred next leader.
+ *     To win the next election, `peer` must not fall behind that voter.
  */
 function canDelayReplication(
   state: RaftState,
@@ -277,9 +278,9 @@ function canDelayReplication(
 }
 
 /**
- * Returns whether the leader can postpone writing new entries to its disk. The entries cannot commit before they are
- * sent to another voter, so an earlier fsync gains nothing. Postponing lets more entries share one fsync, which then
- * runs in parallel with the voter's fsync.
+ * Returns whether the leader can postpone writing new entries to its disk, because they are still waiting to be sent. A
+ * commit needs a follower's fsync too, so the leader gains nothing by syncing before it sends. Postponing lets more
+ * entries share one fsync, which runs in parallel with the follower's.
  */
 export function mayDelayDiskWrite(state: RaftState, leader: LeaderRole): boolean {
   const first = state.durability.firstPendingAppendIndex;
@@ -309,8 +310,10 @@ export function handleAppendEntriesReply(
   progress.hasDiskSpace = !reply.diskFull;
   progress.hasWatchingClients = reply.isWatched === true;
   progress.electionTimeoutMs = reply.electionTimeoutMs;
-  // Resume replication, unless the follower's disk is full or its next entry is compacted. In the second case the
-  // follower may have just rejected a snapshot. In both cases, a pause lasts until the next heartbeat.
+  // A reply normally resumes paused replication. In two cases an immediate retry could fail again, so the pause lasts
+  // until the next heartbeat:
+  // - The follower's disk is full.
+  // - The follower's next entry is compacted, so it may need a snapshot, and may have just rejected one.
   if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostAckedIndex(request, reply);
   if (firstLost !== null) {

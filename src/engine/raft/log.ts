@@ -41,7 +41,7 @@ export class Log {
     return this.#terms.lastIndex;
   }
 
-  /** The term of the last entry, or of the base if the log is empty. */
+  /** The term of the last entry. For an empty log, it is the term of the last compacted entry (`base`). */
   get lastTerm(): Term {
     return this.#terms.lastTerm;
   }
@@ -147,7 +147,7 @@ export class Log {
     return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);
   }
 
-  /** Returns the first index after the base whose term is at least `term`, or lastIndex + 1. */
+  /** Returns the index of the first uncompacted entry whose term is at least `term`, or lastIndex + 1 if there is none. */
   firstIndexOfTerm(term: Term): LogIndex {
     return this.#terms.firstIndexOfTerm(term);
   }

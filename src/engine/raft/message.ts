@@ -70,8 +70,8 @@ export interface AppendEntries extends RequestFieldsAddedByDriver {
   readonly entries: readonly Entry[];
   readonly leaderCommit: LogIndex;
   /**
-   * The leader's heartbeat round at the time of sending. A reply confirms the leadership for that round's reads
-   * (read-rounds.ts), so a late reply never confirms a later round. The field is not transmitted: the leader keeps the
+   * The leader's heartbeat round at the time of sending (read-rounds.ts). If a request from round 5 is answered during
+   * round 6, the reply must not confirm the reads of round 6. The field is not transmitted: the leader keeps the
    * request until the reply arrives.
    */
   readonly round: number;
@@ -88,7 +88,7 @@ export interface AppendEntriesReply {
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
   readonly history?: LogHistory | undefined;
-  /** Whether the follower has watches, and so wants each commit index at once. Added by its driver. */
+  /** Whether the follower has watches, and so wants each commit index at once. The follower's driver sets this field. */
   readonly isWatched?: boolean | undefined;
   /**
    * The follower's minimum election timeout. A leadership transfer prefers followers with shorter timeouts. The

@@ -23,9 +23,9 @@ export interface PersistentState {
   /** The configuration in the snapshot or, if there is no snapshot, the configuration that the server was created with. */
   readonly configuration: Configuration;
   /**
-   * The log index from which `configuration` applies if there is no snapshot. By default it applies from the start. It
-   * is set for a server whose disk was replaced, which starts with the current members but receives the log from its
-   * beginning.
+   * Without a snapshot, `configuration` normally applies from the start of the log. A server whose disk was replaced is
+   * different: it is given the current members, but receives the log from its beginning. This field is the log index
+   * from which those members apply.
    */
   readonly configurationFrom?: LogIndex;
   /** The index up to which the log is known to be committed. */

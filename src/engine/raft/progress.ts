@@ -25,14 +25,18 @@ export class Progress {
   state: "probe" | "replicate" | "snapshot" = "probe";
   /** The outstanding AppendEntries requests that carry entries. Heartbeats are not included. */
   readonly #inflight: AppendEntries[] = [];
-  /** The outstanding AppendEntries of state `probe`, or null. */
+  /** While `state` is "probe", the AppendEntries that awaits a reply. Null if there is none. */
   inflightProbe: AppendEntries | null = null;
   lastHeartbeat: AppendEntries | null = null;
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #inflightSnapshot: InstallSnapshot | null = null;
   /** The outstanding disk read of the follower's next entries, or null. */
   pendingFetchFromDisk: LogFetch | null = null;
-  /** A log index from which replication has failed, or 0. While `nextIndex` equals this index, the follower needs a snapshot. */
+  /**
+   * The index from which the log could not be replicated, or 0. Either the leader failed to read the entry, or the
+   * follower seems to have lost entries that the leader has compacted. While `nextIndex` equals this index, the leader
+   * falls back to a snapshot.
+   */
   replicationFailedAtIndex: LogIndex = 0;
   /**
    * Whether replication to this follower is paused until the next heartbeat. The pause avoids constant retries to a
@@ -109,7 +113,7 @@ export class Progress {
     this.replicationFailedAtIndex = 0;
   }
 
-  /** Records that a snapshot was answered or lost. Returns false if it was no longer outstanding. */
+  /** Called when an InstallSnapshot request got its reply or was lost. Returns false if it was no longer in flight. */
   endSnapshotTransferIfInflight(request: InstallSnapshot): boolean {
     if (this.#inflightSnapshot !== request) return false;
     this.#enterState("probe");

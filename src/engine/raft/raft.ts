@@ -144,12 +144,12 @@ export class Raft {
     handleLeaderGone(this.#state, id, term);
   }
 
-  /** Reports that another member has become reachable. Without a leader, this server campaigns at once. */
+  /** Reports that another member has become reachable. If this server knows no leader, it campaigns at once. */
   handlePeerReconnected(): void {
     handlePeerReconnected(this.#state);
   }
 
-  /** On a follower that knows its leader, the ticks since the leader's last request. */
+  /** The ticks since the leader's last request. Meaningful only on a follower that knows its leader. */
   get leaderSilenceTicks(): number {
     return this.#state.electionElapsedTicks;
   }
@@ -174,7 +174,7 @@ export class Raft {
     }));
   }
 
-  /** Handles a request from a peer. The reply comes in this batch or a later one, with the same `rpc`. */
+  /** Handles a request from a peer. A later call of `takeBatch` returns the reply, with the same `rpc`. */
   handleRequest(rpc: RpcId, request: Request): void {
     switch (request.kind) {
       case "requestVote":
@@ -280,7 +280,8 @@ export class Raft {
    * Records that a follower's clients are waiting for the entry at `index`, so that replication to this follower is not
    * delayed. Returns true if the entry has yet to be sent.
    *
-   * The follower learns that the entry is committed from the driver's reply to its forwarded write or ReadIndex
+   * This speeds up only the entry, not the commit index. The follower gets the commit index from the driver's reply to
+   * its forwarded write or ReadIndex
    * request.
    */
   markEntryAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
@@ -304,8 +305,9 @@ export class Raft {
   }
 
   /**
-   * Delivers the entries read from disk for `wanted`, which must be the object from the batch. `fetched` is null if the
-   * read failed. Returns false if that failure is fatal, because this server must still apply the entries.
+   * Delivers the entries read from disk for `wanted`, which must be the very object that `takeBatch` returned.
+   * `fetched` is null if the read failed. Returns false if that failure is fatal, because this server must still apply
+   * the entries.
    */
   handleFetchedEntries(wanted: LogFetch, fetched: FetchedEntries | null): boolean {
     if (wanted.follower !== null) sendFetchedEntries(this.#state, wanted.follower, wanted, fetched);
@@ -429,7 +431,10 @@ export class Raft {
     );
   }
 
-  /** Whether another batch is needed now, to deliver remaining committed entries or to request them from disk. */
+  /**
+   * Whether the driver should call `takeBatch` again now, to get more committed entries to apply, or a request to read
+   * them from disk.
+   */
   get hasCommittedEntriesToDeliver(): boolean {
     const from = this.#lastIndexHandedOutToApply + 1;
     if (from > this.#state.commitIndex) return false;

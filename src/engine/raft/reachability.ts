@@ -1,4 +1,4 @@
-/** What a leader concludes from its followers' latest replies. */
+/** Tells a leader which followers are reachable and caught up, and whether they form a majority. */
 import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
@@ -30,9 +30,9 @@ export function isMajorityReachable(
 }
 
 /**
- * Returns the last log index that all reachable followers hold durably. A snapshot that is still being sent counts as
- * received. A follower is ignored if the leader has compacted the next entry that it needs. Returns Infinity if no
- * follower remains.
+ * Returns the lowest match index among the reachable followers. For a follower that is receiving a snapshot, the
+ * snapshot's index is used instead. A follower is ignored if the leader has compacted the next entry that it needs.
+ * Returns Infinity if no follower remains.
  */
 export function minReachableMatchIndex(state: RaftState, leader: LeaderRole): LogIndex {
   const promised = reachableFollowers(state, leader).map(
@@ -43,8 +43,10 @@ export function minReachableMatchIndex(state: RaftState, leader: LeaderRole): Lo
 
 /**
  * Returns whether a majority of `voters` is reachable and has both the leader's no-op and the latest configuration
- * entry. A server without those entries may still be abstaining from elections. If every majority needed such a server,
- * no leader could be elected after this one crashed.
+ * entry.
+ *
+ * A server that has joined or lost its disk does not vote until it has caught up (`HardState.abstainsUntil`). Having
+ * both entries shows that it has. Without a majority that can vote, no leader could be elected if this one crashed.
  */
 export function isMajorityCaughtUp(
   state: RaftState,

@@ -46,7 +46,7 @@ export interface LeaderTransfer {
   /** Whether the caller has chosen `to`. Otherwise any successor will do. */
   readonly isTargetExplicit: boolean;
   readonly startTick: number;
-  /** The last TimeoutNow that `to` was sent; null before the first one. */
+  /** The last TimeoutNow sent to the target, or null before the first one. */
   lastTimeoutNow: TimeoutNow | null;
   /** Whether TimeoutNow is to be sent, for the first time or again. */
   isTimeoutNowDue: boolean;

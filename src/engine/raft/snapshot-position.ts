@@ -1,10 +1,10 @@
 import type { LogIndex, Term } from "./entry.ts";
 
-/** The last entry that a snapshot replaces (Raft §7). The snapshot holds the state after this entry. */
+/** Identifies a log entry. A snapshot's position is that of the last entry that it covers (Raft §7). */
 export interface LogPosition {
   /** lastIncludedIndex of Raft figure 13. */
   readonly index: LogIndex;
-  /** lastIncludedTerm of Raft figure 13. */
+  /** For a snapshot, this is lastIncludedTerm of Raft figure 13. */
   readonly term: Term;
 }
 

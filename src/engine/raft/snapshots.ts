@@ -37,8 +37,9 @@ export function compactRaftLog(
 }
 
 /**
- * Returns whether a follower needs a snapshot. Once the leader has compacted its log, a follower with an empty log
- * always gets a snapshot, so that it does not replay every past write.
+ * Returns whether a follower needs a snapshot. Compacted entries can often still be sent from retained log files. But
+ * once the log has been compacted, a follower with an empty log always gets a snapshot, so that it does not replay
+ * every past write.
  */
 export function needsSnapshot({ log, snapshotPosition, options }: RaftState, progress: Progress): boolean {
   const { nextIndex, replicationFailedAtIndex } = progress;

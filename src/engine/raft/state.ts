@@ -61,7 +61,10 @@ export class RaftState {
    * cleared when this server votes for another server or learns of a leader.
    */
   earlyElection: EarlyElection | null = null;
-  /** The last term in which this server campaigned to preempt a rival with a longer election timeout. */
+  /**
+   * The last term in which this server campaigned early because a rival's election timeout was longer than its own
+   * (`campaignAheadOfRival`).
+   */
   lastRivalPreemptionTerm: Term | null = null;
   /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
@@ -143,7 +146,7 @@ export class RaftState {
     return this.electionElapsedTicks >= this.#electionTimeoutTicks;
   }
 
-  /** Returns the progress of `peer` if this server still leads `term` and `peer` is a member, or null. */
+  /** Returns null if this server is no longer the leader of `term`, or if `peer` is not a member. */
   progressOf(peer: MemberId, term: Term): Progress | null {
     if (this.role.kind !== "leader" || term !== this.#currentTerm) return null;
     return this.role.progress.get(peer) ?? null;

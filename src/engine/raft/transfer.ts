@@ -102,8 +102,8 @@ export function continueTransfer(state: RaftState, leader: LeaderRole): void {
 }
 
 /**
- * Switches to another successor if the automatically chosen one missed a request. Otherwise writes would stall until
- * the timeout.
+ * Chooses another successor if a request to the current one was lost, unless the target was named explicitly. Waiting
+ * for a dead successor would block writes until the transfer times out.
  */
 function switchTargetIfUnresponsive(
   state: RaftState,
@@ -157,8 +157,8 @@ export function handleTimeoutNowReply(
 }
 
 /**
- * Aborts a leadership transfer. The leader steps down anyway if it was removed, has resigned, or has a full disk while
- * a majority has space.
+ * Aborts a leadership transfer. The leader normally stays in office. It steps down without a successor if it was
+ * removed, if `resignLeadership` was called recently, or if its disk is full while a majority has space.
  */
 function abortTransfer(state: RaftState, leader: LeaderRole, { to }: LeaderTransfer): void {
   leader.transfer = null;

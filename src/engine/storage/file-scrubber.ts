@@ -84,8 +84,9 @@ export class FileScrubber {
   }
 
   /**
-   * Checks the next chunk, and resolves to whether the scan of all files is complete. Rejects with RaftKvError
-   * "diskFull" if there is no free file descriptor. Calls must not overlap.
+   * Checks the next chunk, and resolves to whether the scan of all files is complete. Calls must not overlap. If no
+   * file descriptor is free, rejects with RaftKvError "diskFull", the code for a shortage of either space or
+   * descriptors.
    */
   async checkNextChunk(): Promise<boolean> {
     const pass = this.#currentScan ?? this.#checkAll();
@@ -95,8 +96,8 @@ export class FileScrubber {
   }
 
   /**
-   * Returns the index through which a checkpoint at `index` must compact the log to get rid of damaged files. Returns
-   * null if that checkpoint would replace no damaged file.
+   * A new checkpoint gets rid of a damaged log file only if the log is compacted past that file. Given the new
+   * checkpoint's `index`, returns how far to compact. Returns null if the checkpoint would replace no damaged file.
    */
   compactionIndexForRepair(index: LogIndex): LogIndex | null {
     const needed = this.#damagedFiles.filter(
@@ -155,7 +156,8 @@ export class FileScrubber {
     for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of chunks) {
         unpausedBytes += bytes;
-        // Yield once per CHUNK_BYTES read. A large entry thus causes several pauses, which keeps the average read rate.
+        // Yield once per CHUNK_BYTES read. A large entry causes several pauses, so it does not raise the average read
+        // rate.
         for (; unpausedBytes >= CHUNK_BYTES / 2; unpausedBytes -= CHUNK_BYTES) yield;
       }
     }

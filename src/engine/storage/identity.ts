@@ -5,7 +5,7 @@ import type { InheritedEtcdIds } from "./member-ids.ts";
 
 /** Identifies the cluster and member that own a server's files. Only a rejoin or --force-new-cluster changes it. */
 export interface ServerIdentity {
-  /** The cluster's id. It is chosen when the cluster is created. Each StartRaft call generates a new random id. */
+  /** Chosen when the cluster is created. The frontend's StartRaft RPC creates a new cluster with a random id each time. */
   readonly clusterId: string;
   readonly serverId: MemberId;
   /** A number that grows each time the member rejoins with new files. Absent means 0. */
@@ -20,12 +20,15 @@ export interface ServerIdentity {
   /** The server's cluster ids before each --force-new-cluster (forced-cluster.ts), oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
   /**
-   * Set if --auto-rejoin bootstrapped this cluster, empty and with one member. The server may really belong to another
-   * cluster, and merely have lost its files. If that other cluster contacts it, the server abandons the new cluster
-   * (server/lifecycle/facts/callers.ts).
+   * Set if the server had no files, and --auto-rejoin let it bootstrap an empty single-member cluster. That may have
+   * been a mistake: the server may belong to an existing cluster, and merely have lost its files. If the existing
+   * cluster contacts it, the server abandons the new one (server/lifecycle/facts/callers.ts).
    */
   readonly yieldsToClaims?: true;
-  /** How members get their long, etcd-style ids (member-ids.ts). Absent if the cluster uses small ids. */
+  /**
+   * Present if the cluster uses 64-bit, etcd-style ids. It lists the ids that are inherited rather than computed
+   * (member-ids.ts).
+   */
   readonly longIds?: InheritedEtcdIds;
   /**
    * The cluster version before the first log entry, which is the same at all members. Absent means 1. A snapshot's

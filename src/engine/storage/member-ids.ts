@@ -13,8 +13,9 @@ import { createHash } from "node:crypto";
 import type { MemberId } from "../raft/entry.ts";
 
 /**
- * The 64-bit ids that a cluster has inherited from its predecessor, in hexadecimal as etcdctl prints them. All other
- * ids are computed by hashing. Every member stores the same values.
+ * The 64-bit cluster and member ids are normally computed by hashing. These are the exceptions: ids that were kept in a
+ * migration from etcd, or by --force-new-cluster. They are in hexadecimal, as etcdctl prints them. Every member stores
+ * the same values.
  */
 export interface InheritedEtcdIds {
   /** The inherited etcd cluster id; "" if it is derived from `clusterId`. */
@@ -55,8 +56,8 @@ export function hexMemberIdOf(cluster: ClusterIdSettings, id: MemberId): string 
 }
 
 /**
- * Returns the server id for a member id of etcd's API, which may also be given as the server id plus one. Returns null
- * if none of `servers` matches.
+ * Accepts a member id in either form: the 64-bit id, or the legacy id (the server id plus one). Returns null if none of
+ * `servers` matches.
  */
 export function serverIdForEtcdMemberId(
   cluster: ClusterIdSettings,
@@ -75,7 +76,7 @@ export function etcdClusterIdOf({ clusterId, longIds }: ClusterIdSettings): bigi
   return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hash64(clusterId) | 1n;
 }
 
-/** Returns the `longIds` field, if any, to spread into the identity of a joining server. */
+/** Returns `{ longIds }`, or `{}` if the cluster uses small ids. Used to build the `ServerIdentity` of a joining server. */
 export function longIdsField({ longIds }: Pick<ClusterIdSettings, "longIds">): {
   readonly longIds?: InheritedEtcdIds;
 } {

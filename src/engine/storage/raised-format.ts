@@ -26,8 +26,8 @@ export function clusterVersionAt(raisedAt: ClusterUpgradeIndexes = [], index: Lo
 }
 
 /**
- * Records that the entry or snapshot at `index` has cluster version `version`. Returns `before` with `index` appended
- * once for each version gained.
+ * Records that the entry or snapshot at `index` has cluster version `version`. The list has one element per version, so
+ * a jump from version 1 to 3 at index 70 appends 70 twice.
  */
 export function withClusterUpgradeAt(
   version: number,
@@ -39,8 +39,9 @@ export function withClusterUpgradeAt(
 }
 
 /**
- * Returns `raisedAt` as it will be after `entries` are written to the log. The entries may raise the cluster version,
- * or overwrite an entry that raised it. Returns the same array if nothing changes.
+ * `raisedAt` lists the log indexes at which the cluster version was raised. Returns that list as it will be after
+ * `entries` are written. The entries may raise the version, or overwrite an entry that raised it. Returns the same
+ * array if nothing changes.
  */
 export function clusterUpgradeIndexesAfterAppend(
   raisedAt: ClusterUpgradeIndexes | undefined,

@@ -1,4 +1,4 @@
-/** The errors for files that a server must not use. Nothing has been changed when they are thrown. */
+/** The errors with which a server refuses to use its files. They are thrown before any file is modified. */
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 
 /**
@@ -60,8 +60,8 @@ export class LeftOutOfForcedClusterError extends RaftKvError {
 }
 
 /**
- * The error for a file written by a later release. Callers recognize it by its class, because its code in --json output
- * is the generic "failedPrecondition".
+ * The error for a file written by a later release. Test for it with `instanceof`, because other errors share its code,
+ * "failedPrecondition".
  */
 export class NewerFormatError extends RaftKvError {
   constructor(message: string) {

@@ -54,7 +54,7 @@ interface FinishedSnapshot extends Snapshot {
 
 export interface StorageDependencies {
   readonly fs: FileSystem;
-  /** The file system for writes that wait while the disk is full (retrying-file-system.ts). */
+  /** On a full disk, a write through this file system waits for space instead of failing (retrying-file-system.ts). */
   readonly fsWaitingForDiskSpace: FileSystem;
   /** The file system for writes that must not use the disk reserve. */
   readonly fsNotUsingDiskReserve: FileSystem;
@@ -71,10 +71,7 @@ export interface StorageDependencies {
   readonly dataDirectoryLock: FileLock;
 }
 
-/**
- * The storage of a running server. The comment at the top of server-storage.ts explains the order in which it writes
- * its files.
- */
+/** The storage of a running server. For the order of file writes, see the top of server-storage.ts. */
 export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
   readonly #dependencies: Omit<StorageDependencies, "snapshot">;
@@ -254,7 +251,7 @@ export class RunningStorage implements Storage {
     const { fs, directory } = this.#dependencies;
     const prepared = this.#preparedSnapshot;
     if (prepared === null) return null;
-    // A pending "compact" write may or may not have renamed the file yet, so try both names.
+    // The switch to this snapshot renames its file, and may already be under way. So try both names.
     const renamed = `${directory}/${snapshotName(prepared.info.position.index, this.#snapshot?.name)}`;
     const path = fs.exists(prepared.path) ? prepared.path : renamed;
     try {
@@ -370,8 +367,8 @@ export class RunningStorage implements Storage {
     );
     const raisedAt = withClusterUpgradeAt(clusterVersion, snapshot.index);
     this.#incomingSnapshot = null;
-    // The snapshot replaces a conflicting log, which may extend beyond it. In that case, first move the log's recorded
-    // end back to the snapshot, so that a restart does not report the discarded entries as lost.
+    // The snapshot replaces a conflicting log. If that log ends after the snapshot's position, first move the end mark
+    // back to the snapshot, so that a restart does not report the discarded entries as lost.
     if (isLessUpToDate(snapshot, { index: diskLog.lastIndex, term: diskLog.lastTerm }))
       await this.#dependencies.endMark.moveBackTo(snapshot);
     const received = { ...snapshotOf(content, segmentNumbers), path, release: releaseSegments };
@@ -425,9 +422,11 @@ export class RunningStorage implements Storage {
   }
 
   /**
-   * Throws if a file needed for a restart was deleted or moved. Each check costs 1.7 µs, so only every sixteenth call
-   * checks one file, and the files take turns. The open log file is also checked when it is synced. As a result, the
-   * server stops acknowledging writes within 5 ms of an `rm -rf raft_state`.
+   * Throws if a file needed for a restart was deleted or moved. Checking a file costs 1.7 µs, so 15 of 16 calls do
+   * nothing, and the 16th checks a single file, in rotation.
+   *
+   * The open log file has a separate check in `AppendableFile.sync`. That check makes the server stop acknowledging
+   * writes within 5 ms of an `rm -rf raft_state`.
    */
   #spotCheckFilesExist(): void {
     this.#persistCount += 1;

@@ -6,8 +6,8 @@
  *   1. A candidate sends a summary of its log (`history`) with each request. A leader sends the summary until the
  *      follower has accepted it, and from then on only the id of its process (`runId`).
  *   2. A member rejects a summary that conflicts with its log, and a run id that it has not accepted. The rejection
- *      carries the member's own summary. Neither Raft core sees these messages, so no file changes, and the member does
- *      not count towards a quorum.
+ *      carries the member's own summary. The guard hides the request and its rejection from the Raft cores. The
+ *      member's files therefore stay unchanged, and the member does not count towards a quorum.
  *   3. The rejected leader proposes a CORRUPT alarm. If the alarm commits, a majority shares the leader's log.
  *   4. Only then does the leader notify the diverged member, which exits.
  *
@@ -52,7 +52,10 @@ export class LogDivergenceGuard {
   } | null = null;
   /** The term in which each follower has confirmed that its log is consistent with this leader's. */
   readonly #termOfPassedLogCheckByFollower = new Map<MemberId, Term>();
-  /** The log checksum of each member whose log has diverged. A member maps to undefined until its CORRUPT alarm is committed. */
+  /**
+   * The log checksum of each member whose log has diverged. The leader sends the checksum back to the member, which
+   * makes the member exit. That must wait until the CORRUPT alarm has committed, so until then the value is undefined.
+   */
   readonly #checksumByDivergedMember = new Map<MemberId, number | undefined>();
   readonly #divergenceSeenAtMsByPeer = new Map<MemberId, number>();
 

@@ -2,11 +2,11 @@
  * Makes a leader resign if it cannot serve clients although its heartbeats get through (rule E13). Three faults are
  * detected:
  *
- * - Followers report that they cannot call the leader (follower-report.ts). The leader then transfers its leadership.
+ * - Followers report that they cannot call the leader (follower-report.ts). The leader transfers its leadership.
  * - Followers are behind and make no progress, although no data is in transit and their disks are not slow. The leader
- *   then steps down, because a transfer would need a follower with the complete log.
- * - The leader's own disk keeps a follower from catching up. The leader then transfers its leadership, provided that
- *   the followers are a majority, and that one of them has every committed entry.
+ *   steps down, because a transfer would need a follower with the complete log.
+ * - The leader cannot read the entries or the snapshot that a follower needs from its disk. The leader transfers its
+ *   leadership if the followers can form a quorum without it, and one of them has every committed entry.
  *
  * The first two faults must affect a majority of the voters. Only reachable followers with free disk space count.
  *
@@ -23,18 +23,27 @@ import { FollowerSelfCheck } from "./follower-report.ts";
 import type { ResignationReason } from "../node-event.ts";
 
 const CHECK_EVERY_MS = 100;
-/** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
+/**
+ * How long replication may stall before the leader steps down. The election that follows takes up to 2 s, so the whole
+ * outage lasts less than 5 s.
+ */
 const REPLICATION_STALL_TIMEOUT_MS = 2500;
 /**
- * A leader counts as healthy after this many times `#replicationStallTimeoutMs` without a fault. A member that resigned earlier
- * may then resign again without waiting for its cooldown.
+ * How long a leader must run without a fault to count as healthy, as a multiple of `#replicationStallTimeoutMs`. Once
+ * the cluster has a healthy leader, this member's resign cooldown ends early.
  */
 const TIME_UNTIL_HEALTHY_MULTIPLIER = 2;
-/** The minimum time between two resignations of this member, as a multiple of `#replicationStallTimeoutMs`. By default it is one minute. */
+/**
+ * The minimum time between two resignations of this member, as a multiple of `#replicationStallTimeoutMs`. By default,
+ * that is 24 × 2.5 s = 1 minute.
+ */
 const RESIGN_COOLDOWN_MULTIPLIER = 24;
 /** How long a leader may fail to read its files, as a multiple of `#replicationStallTimeoutMs`. It leaves time for a repair. */
 const FILE_REPAIR_TIMEOUT_MULTIPLIER = 4;
-/** Each resignation multiplies the time for a repair by this factor, because all snapshots may lack the same value. */
+/**
+ * Each resignation during failing disk reads multiplies the repair timeout by this factor. If the same value is damaged
+ * on every member, no leader can send a snapshot, and frequent resignations would not help.
+ */
 const FILE_REPAIR_TIMEOUT_GROWTH_FACTOR = 4;
 
 /** How long replication to a follower has been stuck at `matchIndex`. */

@@ -68,9 +68,10 @@ export class LeaderCrashDetector {
 
   /**
    * Returns whether a refused connection should be taken to mean that the leader has crashed. That is the case if a
-   * heartbeat is overdue, or if the previous connection closed within the last few ticks. One tick would not be enough:
-   * delayed messages from the dead leader can make this member follow it again, and the crash must then be reported
-   * again.
+   * heartbeat is overdue, or if the previous connection closed within the last few ticks.
+   *
+   * The suspicion lasts several ticks because the crash may have to be reported twice: after the first report, a
+   * delayed message from the dead leader can make this member follow it again.
    */
   #isLeaderCrashSuspected({ disconnectedAtTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#dependencies;

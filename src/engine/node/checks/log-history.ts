@@ -79,7 +79,7 @@ export function haveLogsDiverged(a: LogHistory, b: LogHistory): boolean {
  * member holds from the leader's current term.
  *
  * The leader can also seem to lack entries merely because its summary is outdated. The result therefore proves a loss
- * only if the summary `leader` was taken after the summary `member`.
+ * only if the leader's summary is newer than the member's.
  */
 export function conflictsWithLeaderLog(member: LogHistory, leader: LogHistory): boolean {
   if (haveLogsDiverged(member, leader)) return true;

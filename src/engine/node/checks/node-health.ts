@@ -70,7 +70,7 @@ export class NodeHealth {
     return this.#context.machine.keyCount;
   }
 
-  /** The number of client writes that are waiting to commit (`pending`), and that ended with an unknown outcome (`failed`). */
+  /** Two counts of client writes: `pending` writes are waiting to commit, and `failed` writes ended with an unknown outcome. */
   get proposalCounts(): { readonly pending: number; readonly failed: number } {
     return {
       pending: this.#proposer.pendingWriteStats.count,

@@ -30,8 +30,8 @@ export class PeerReconnectDetector {
    */
   #reachablePeerCount = 0;
   /**
-   * Whether this member may campaign early while another candidate's election is undecided. It may do so only once
-   * until there is a leader again. Otherwise candidates with slow disks could interrupt each other forever.
+   * Whether this member may skip its election timeout and campaign while another candidate's election is undecided.
+   * This is allowed once per leaderless period, so that candidates with slow disks cannot interrupt each other forever.
    */
   #mayInterruptOngoingElection = true;
   #campaignDelayTicks: number;
@@ -61,8 +61,8 @@ export class PeerReconnectDetector {
     if (leaderId !== null || this.#campaignDelayTicks > 0) return;
     const before = this.#reachablePeerCount;
     this.#reachablePeerCount = transport.reachPeers?.() ?? 0;
-    // Campaign only if a majority is reachable. Otherwise this member could not win, and as a candidate it would deny
-    // its pre-vote to members that can.
+    // Campaign only if a majority is reachable. A hopeless campaign could block a member that can win, because in an
+    // early election this member denies its pre-vote to lower-ranked rivals (early-election.ts).
     if (
       this.#reachablePeerCount <= before ||
       2 * (this.#reachablePeerCount + 1) <= votersOf(configuration).length

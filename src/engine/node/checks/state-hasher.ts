@@ -86,8 +86,9 @@ export class StateHasher {
 
   /**
    * Returns whether a CORRUPT alarm records a majority hash that differs from this process's hash at the same index.
-   * The alarm's member id cannot show whether this process is the corrupt one: a healthy replacement of the corrupt
-   * member has the same id, and also applies the alarm's log entry.
+   *
+   * Comparing member ids would not work. If corrupt member 3 is replaced, the healthy new member 3 also applies the
+   * alarm's log entry, and would consider itself corrupt.
    */
   differsFromMajority(): boolean {
     const last = this.#lastHash;

@@ -29,8 +29,9 @@ export class ClusterWallClock {
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #peerClockOffsetsMs = new Map<MemberId, number>();
   /**
-   * The two middle clock offsets among the other voters. Clamping this member's own clock to these bounds gives the
-   * median of all voters' clocks.
+   * The two middle clock offsets among the other voters. The median of all voters' clocks is this member's clock,
+   * clamped to these bounds. For example, with peers at 10 and 20, a local clock of 15 gives a median of 15, and 99
+   * gives 20.
    */
   #lowerMedianPeerClockOffsetMs = -Infinity;
   #upperMedianPeerClockOffsetMs = Infinity;

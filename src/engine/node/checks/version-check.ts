@@ -5,7 +5,8 @@
  * reuses answers from an earlier poll, because a member may have been downgraded since (rule V2).
  *
  * A follower asks the leader for the cluster version, because it might be unable to decode the entry or snapshot that
- * carries the version (rule V4). Asking once is enough: the version rises further only if this follower supports it.
+ * carries the version (rule V4). The follower needs only one answer, because any later raise requires the support of
+ * every member, including this follower.
  */
 import { MAX_SUPPORTED_CLUSTER_VERSION, programTooOldError } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
@@ -95,8 +96,8 @@ export class ClusterVersionMonitor {
     // Wait until the pending membership change commits. If it removes a member that runs an old release, that removal
     // could still be undone.
     if (configurationIndex > commitIndex) return;
-    // Raise the cluster version only if every member keeps up with the log. A member that is stuck since its upgrade
-    // may have to be downgraded, which is impossible once the version has been raised.
+    // Raise the cluster version only if every member has applied the log up to `needed`. A member that makes no
+    // progress on its new binary may need a downgrade, and raising the version would make that impossible.
     const needed = Math.max(noopIndex - 1, this.#commitIndexAtLastPoll);
     this.#commitIndexAtLastPoll = commitIndex;
     const sinceMs = clock.nowMs();

@@ -7,8 +7,8 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../../../base/clock.ts";
 
 /**
- * After this long without a progress report, log files are no longer kept for a backup agent, provided that another
- * agent reports on the same archive.
+ * If a backup agent sends no progress report for this long, the member stops keeping log files for it. The exception is
+ * an archive on which no other agent reports: its log files are still kept.
  */
 const AGENT_REPORT_EXPIRY_MS = 30_000;
 /** If several backup agents send progress reports for one archive within this time, the worst status counts. */
@@ -16,14 +16,15 @@ const MERGE_AGENT_REPORTS_WITHIN_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
 /**
- * Marks a name in the replicated list of archives as an acknowledgement of data loss, rather than a real archive. The
- * rest of the name identifies the backed-up data that the operator has agreed to do without.
+ * An operator can accept that data in a backup will not be restored. That decision is stored in the replicated list of
+ * archives, as a pseudo-archive whose name is this prefix followed by the data's id (`lostHistory`).
  */
 export const ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS = "accepted-loss:";
 
 /**
- * The resolution of the backup lag: writes within this time are grouped into one period. Once MAX_UNARCHIVED_WRITE_PERIODS periods are
- * waiting to be archived, the last one is extended, which may overestimate the lag.
+ * The backup lag is the age of the oldest unarchived write. To track it, writes are grouped into periods of this
+ * length. If there are already MAX_UNARCHIVED_WRITE_PERIODS periods, new writes join the last one, so the lag may be
+ * overestimated.
  */
 const LAG_RESOLUTION_MS = 100;
 const MAX_UNARCHIVED_WRITE_PERIODS = 1024;
@@ -47,7 +48,10 @@ export interface ArchiveReport {
   readonly proofAgeMs?: number;
   /** Whether the agent has only just started. Its `archivedIndex` is then not reliable yet, and is ignored for the lag. */
   readonly isUnsure?: boolean;
-  /** Identifies earlier data that the archive holds but the cluster lacks, because the cluster started empty. */
+  /**
+   * Set if this cluster started empty, while the archive still holds the data of its predecessor. It is the id of the
+   * predecessor's history, in the form "CLUSTER.BRANCH".
+   */
   readonly lostHistory?: string;
 }
 
@@ -186,7 +190,7 @@ export class ArchiveProgress {
     }
   }
 
-  /** Records an agent's report. Returns false if its archive would exceed MAX_ARCHIVES. */
+  /** Records an agent's report. Returns false if the report names a new archive, and there are already MAX_ARCHIVES archives. */
   tryRecordAgentReport(report: ArchiveReport): boolean {
     const { archive: name = "", agentId, proofAgeMs } = report;
     if (!this.#archives.has(name) && this.#archives.size >= MAX_ARCHIVES) return false;

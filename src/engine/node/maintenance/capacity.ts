@@ -25,7 +25,10 @@ export type ExhaustedResource = "quota" | "memory" | "keyBuffers";
 const MEMORY_FOR_RUNTIME_AND_BUFFERS_BYTES = 256 * 1024 * 1024;
 /** The hard limit of the index: 2^32 version ids of 64 bytes each. */
 const KEY_INDEX_HARD_LIMIT_BYTES = 256 * 1024 ** 3;
-/** New keys are refused once the index uses this many key buffers. The remaining buffers are headroom for writes in flight. */
+/**
+ * The index stores the bytes of its keys in at most MAX_KEY_BUFFERS buffers. New keys are refused once this many are in
+ * use. The remaining buffers are headroom for writes in flight.
+ */
 const KEY_BUFFER_COUNT_SOFT_LIMIT = (7 / 8) * MAX_KEY_BUFFERS;
 
 /** The operations of the member that Capacity calls when the store reaches a limit. */
@@ -79,8 +82,9 @@ export class StoreCapacity {
   }
 
   /**
-   * The configured storage quota. Without one, this is the size to which the store could grow on this disk: etcd's
-   * Prometheus alerts divide by the quota metric, so they need a realistic value.
+   * The configured storage quota or, if there is none, the size to which the store could grow on this disk. The
+   * fallback must be realistic because it is exported as a metric, from which etcd's Prometheus alerts compute how full
+   * the store is.
    */
   get quotaBytes(): number {
     return this.#config.space.quotaBytes ?? this.#diskCapacityBytes?.segments ?? Number.MAX_SAFE_INTEGER;
@@ -157,9 +161,12 @@ export class StoreCapacity {
   }
 
   /**
-   * Resolves to the reason to refuse a command for lack of space, or to null if it may be proposed. Compacted versions
-   * are freed first. If the quota is exceeded, this raises the NOSPACE alarm and resolves to null. The state machine
-   * then refuses the command, unless it is a retry of a write that has already taken effect.
+   * Frees compacted versions if a command does not fit. Resolves to the reason to refuse the command, or to null if it
+   * may be proposed.
+   *
+   * A command that exceeds the quota raises the NOSPACE alarm, and may still be proposed. The state machine will refuse
+   * it, unless it is a retry of a write that has already taken effect. The result is "quota" only if raising the alarm
+   * failed.
    */
   async freeSpaceOrRefuse(command: Command): Promise<"quota" | { readonly message: string } | null> {
     if (this.limitThatCommandWouldExceed(command) !== null) await this.#actions.freeCompactedVersions();
@@ -185,9 +192,9 @@ export class StoreCapacity {
   }
 
   /**
-   * Estimates the index's memory use, excluding the keys that the latest revision deleted. Compaction can free those
-   * keys only after another write. If they were counted, a full store would refuse that write, and so stay full forever
-   * even though all its keys were deleted.
+   * Estimates the index's memory use, excluding the keys that the latest revision deleted. Compaction always keeps the
+   * changes of the latest revision, so those keys can be freed only after another write. If they were counted, a full
+   * store would refuse that write, and stay full forever even though all its keys were deleted.
    */
   #indexBytesMinusJustDeletedKeys(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;

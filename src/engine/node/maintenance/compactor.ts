@@ -14,7 +14,10 @@ import type { Node } from "../node.ts";
 import type { StoreCapacity } from "./capacity.ts";
 import { HISTORY_BYTES_KEPT_ON_FULL_DISK } from "./disk-policy.ts";
 
-/** The defaults of cluster version 1, whose members may hold the history in memory. */
+/**
+ * The default history limits at cluster version 1. Some members may run an old release that keeps the whole history in
+ * memory.
+ */
 const VERSION_1_HISTORY_LIMITS: HistoryLimits = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
 /**
@@ -73,7 +76,7 @@ export class Compactor implements HistoryLimits {
   }
 
   /**
-   * The current size limit of the history. The history may use half of the disk space that is available to it.
+   * The current size limit of the history. The history may use half of the sum of its own size and the free disk space.
    *
    * On a standby, the history is also limited to half of the free quota. The source's compactions are not replicated,
    * so the history would otherwise fill the quota and leave clients no space after a failover.

@@ -19,7 +19,10 @@ import {
   smallWriteReserveBytes,
 } from "./disk-policy.ts";
 
-/** A follower that has been silent for this many election timeouts does not count towards a majority. */
+/**
+ * The leader computes how much space is free on a majority of the disks. It leaves out a follower that has been silent
+ * for this many election timeouts.
+ */
 const ELECTION_TIMEOUTS_UNTIL_REPORT_STALE = 2;
 /** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
 const KUBERNETES_COMPACTION_EXEMPTION = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;

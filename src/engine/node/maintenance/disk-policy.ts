@@ -22,9 +22,15 @@ export const FREE_DISK_SHARE_FOR_WRITES_IN_FLIGHT = 1 / 4;
  * would keep moving between members whose disks are equally full.
  */
 export const MIN_FREE_BYTES_FOR_LEADER_TRANSFER = 8 * MIB;
-/** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
+/**
+ * On a full disk, updates up to this size may use the emergency disk reserve. Programs such as Kubernetes update a key
+ * before they delete it, so refusing the update would also block the deletion that frees space.
+ */
 export const MAX_UPDATE_BYTES_ON_FULL_DISK = 64 * 1024;
-/** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
+/**
+ * On a full disk, new keys up to this size may use the emergency disk reserve. Small writes therefore keep succeeding
+ * if the disk is full only briefly.
+ */
 export const MAX_NEW_KEY_BYTES_ON_FULL_DISK = 1024;
 /**
  * On a full disk, small writes get a budget from the emergency disk reserve. This fraction of the budget is only for
@@ -104,7 +110,10 @@ export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget
   };
 }
 
-/** Returns the part of the reserve that small updates may use, for a store whose segments have this size. */
+/**
+ * Returns how much of the reserve is for the small writes that a full disk still admits (MAX_UPDATE_BYTES_ON_FULL_DISK,
+ * MAX_NEW_KEY_BYTES_ON_FULL_DISK). `segmentBytes` is the total size of all segments.
+ */
 export function smallWriteReserveBytes(segmentBytes: number, unitBytes: number = MIB): number {
   return unitBytes * Math.min(32, 1 + Math.floor(segmentBytes / (32 * unitBytes)));
 }

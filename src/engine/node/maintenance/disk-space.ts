@@ -37,17 +37,20 @@ export class DiskSpace {
     return this.#isFull;
   }
 
-  /** Whether the disk counts as full only because this process cannot open files. That blocks reads of old entries too. */
+  /**
+   * Whether writes are blocked because the process has run out of file descriptors. This is handled like a full disk,
+   * but it also blocks reads of old entries.
+   */
   get isBlockedOnDescriptors(): boolean {
     return this.#isFull && this.#lacksDescriptors;
   }
 
-  /** Whether writes or an incoming snapshot are blocked by a lack of disk space, so that deleting files would help. */
+  /** Whether writes or an incoming snapshot are blocked by a lack of disk space. In that case, deleting files would help. */
   get lacksSpaceForWritesOrSnapshot(): boolean {
     return this.isNearlyFull || this.lackedSpaceForSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }
 
-  /** Whether disk space is low, so that files are reclaimed early and the free space is reported to the leader. */
+  /** While this is true, the member reclaims files early, and reports its free space to the leader. */
   get isLowOnSpace(): boolean {
     return this.availableBytes < LOW_DISK_SPACE_THRESHOLD_BYTES;
   }

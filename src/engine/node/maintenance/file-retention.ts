@@ -47,8 +47,10 @@ const RETENTION_BUDGET_SHARE_FOR_REPAIR = 1 / 2;
 
 /**
  * Obsolete files are kept briefly in case an external tool is copying the data directory. A member cannot tell whether
- * such a copy is running, so these files may use only FREE_DISK_SHARE_FOR_DIR_COPY of the free disk space. The log
- * files among them are also limited to RETENTION_BUDGET_SHARE_FOR_DIR_COPY of the budget for held files.
+ * a copy is running, so it spends little space on these files:
+ *
+ * - The log files may use RETENTION_BUDGET_SHARE_FOR_DIR_COPY of the retention budget.
+ * - All files together may use FREE_DISK_SHARE_FOR_DIR_COPY of the free disk space.
  */
 const RETENTION_BUDGET_SHARE_FOR_DIR_COPY = 1 / 4;
 const FREE_DISK_SHARE_FOR_DIR_COPY = 1 / 16;
@@ -105,8 +107,9 @@ export class FileRetention implements RetentionPolicy {
       budgetBytes,
     );
     for (const hold of unmetRequests) this.#reportUnmetRetentionRequest(hold, budgetBytes);
-    // A sole voter must verify new segments before it deletes the log files that could repair them. It does so as late
-    // as possible: when nothing else needs those log files, or when they use too much of the retention budget.
+    // A sole voter can repair a damaged segment only from its own log. It must therefore verify new segments before it
+    // deletes the log files with the same values. Verification is put off until those log files are needed for nothing
+    // else, or use too much of the retention budget.
     const unchecked = files.filter((file) => file.lastIndex > this.#segmentsVerifiedThroughIndex);
     const withoutRepair = chooseFilesToDelete(files, others, budgetBytes);
     this.#isSegmentVerificationDue =
@@ -123,7 +126,10 @@ export class FileRetention implements RetentionPolicy {
       this.#files.deleteUnneeded().catch(this.#node.fail);
   }
 
-  /** Deletes the files kept for tools that copy the data directory, and resolves when this object no longer uses the storage. */
+  /**
+   * Resolves when this object no longer uses the storage. Also deletes the files that were kept only for an external
+   * directory copy.
+   */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#fileCleanupTimer?.cancel();
@@ -150,11 +156,12 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /**
-   * Returns which old log files to keep for repairing damaged values. The oldest are preferred, because they most
-   * likely predate the damage.
+   * Returns which old log files to keep for repairing damaged values. A repair needs the entry that wrote the value.
+   * That entry is older than the damage, so the oldest files are preferred.
    */
   #retentionForRepairs(budgetBytes: number): readonly RetentionRequest[] {
-    // A sole voter cannot repair values from peers, so the log files for repairs may displace those kept for backups.
+    // A sole voter cannot fetch values from peers. Its repairs may therefore use the whole budget, even if none is left
+    // for backups.
     const maxBytes = this.#clusterHasOneVoter ? Infinity : RETENTION_BUDGET_SHARE_FOR_REPAIR * budgetBytes;
     if (this.#node.storage.hasDamagedValues)
       return [createRequestToKeepLogFiles("the repair of damaged values", 1, maxBytes, "oldest")];
@@ -170,8 +177,8 @@ export class FileRetention implements RetentionPolicy {
   }
 
   /**
-   * Returns which old log files to keep for backup archives and followers. Those whose position in the log is known
-   * have priority. For the others, the newest files are kept as far as the budget allows.
+   * Returns which old log files to keep for the readers of the log: backup archives and followers. Readers whose log
+   * position is known have priority. For the other readers, the newest files are kept as far as the budget allows.
    */
   #retentionForLogReaders(): readonly RetentionRequest[] {
     const { raft } = this.#node;
@@ -194,8 +201,8 @@ export class FileRetention implements RetentionPolicy {
           ),
         );
     }
-    // Keep the old log files while no leader is known. If this member is elected, its followers may need them. So may a
-    // backup archive that this member does not know yet, because it has not replayed the entry that registers it.
+    // Keep the old log files while no leader is known. This member may be elected, and its followers may need the
+    // files. Also, an entry that has not been replayed yet may register a backup archive that needs them.
     if (raft.leaderId === null) unknown.push(createRequestToKeepLogFiles(null, 1, Infinity, "newest"));
     // An archive or follower needs the log without gaps. Once the first file that it needs is deleted, the later files
     // are useless to it.

@@ -7,14 +7,15 @@ import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /**
- * Slow readers are cancelled when the store uses this fraction of its quota, memory or disk. Automatic compaction
- * starts at a lower fraction, and etcd's quota alert fires only at a higher one.
+ * Slow readers keep compacted versions from being freed, so they are evicted when the store uses this fraction of its
+ * quota, memory or disk. As the store fills, eviction comes after automatic compaction, but before etcd's quota alert.
  */
 const STORE_FULLNESS_TO_EVICT_READERS = 0.92;
 
 /**
- * While a slow reader blocks a compaction, the store may use up this fraction of its remaining space before the reader
- * is cancelled. Without this allowance, a nearly full store could not finish sending large responses.
+ * Once a slow reader blocks a compaction, the store may grow by this fraction of its free space before the reader is
+ * evicted, for example from 96% to 97% full. Without this allowance, a nearly full store could not finish sending large
+ * responses.
  */
 const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
 
@@ -26,8 +27,8 @@ const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
 const HISTORY_LIMIT_OVERSHOOT_FRACTION = 1 / 8;
 
 /**
- * The delay before eviction is tried again after it found no reader to cancel, for example because the only slow reader
- * is an active backup. Attempts are spaced out because each one scans all readers.
+ * The pause after a search for slow readers found none that may be evicted yet. Searches are spaced out because each
+ * one scans all readers.
  */
 const READER_EVICTION_RETRY_MS = 100;
 

@@ -13,11 +13,14 @@ import { SlowReaderEvictor } from "./pin-limit.ts";
 const SEGMENT_GC_PAUSE_MS = 2;
 /** The retry delay after a write fails on a full disk. */
 const DISK_FULL_RETRY_MS = 500;
-/** Start writeback after this many new chunks, because a backlog of dirty pages can delay the log's fsync. */
+/**
+ * Writeback starts when the dirty segment data reaches this multiple of the write buffer size (`tuning.chunkBytes`). A
+ * larger backlog of dirty pages could delay the log's fsync.
+ */
 const DIRTY_CHUNKS_BEFORE_WRITEBACK = 1.5;
 /**
- * A put with `ignore_value` copies the key's old value into memory. To bound that memory, applying pauses once this
- * many chunks have been copied while one segment write is in progress.
+ * A put with `ignore_value` copies the key's old value into a write buffer (a chunk). To bound that memory, the node
+ * stops applying entries if the copies fill more than this many chunks during one segment write.
  */
 const MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE = 16;
 
@@ -43,9 +46,10 @@ export class StoreMaintenance {
   }
 
   /**
-   * Runs one step of background work: frees compacted versions, collects garbage, and writes segments. It runs at the
-   * start of a turn. By then, requests have read or pinned the results of the previous turn, so no version that they
-   * still need is freed.
+   * Runs one step of background work: frees compacted versions, collects garbage, and writes segments.
+   *
+   * The result of a write can refer to old versions, which must not be freed too early. This method therefore runs at
+   * the start of a turn, when the handlers of the previous turn's requests have already read or pinned those versions.
    *
    * `owesCheckpoint` means that garbage-collected segments cannot be deleted until the next checkpoint. If disk space
    * is low, garbage collection waits for that checkpoint.
@@ -85,8 +89,8 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether applying entries must wait for segment writes. Otherwise a standby's full copy, or values copied by
-   * `ignore_value` puts, would pile up in memory.
+   * Whether the node must stop applying entries until segment writes catch up. The pause bounds the unwritten values in
+   * memory when a standby loads a full copy of its source, or when `ignore_value` puts copy many old values.
    */
   get mustPauseApplying(): boolean {
     if (this.#haveIgnoreValuePutsCopiedTooMuch) return true;
@@ -124,8 +128,8 @@ export class StoreMaintenance {
   }
 
   /**
-   * Tracks the store that a standby builds from a full copy. Releases its segments if the copy was refused, or
-   * superseded by a snapshot.
+   * Tracks the new store that a standby builds from a full copy of its source cluster. Releases that store's segments
+   * if the state machine rejected the copy, or installed a snapshot instead.
    */
   #trackStoreBeingLoaded(): void {
     const { store, storeBeingLoaded } = this.#node.machine;
@@ -155,8 +159,7 @@ export class StoreMaintenance {
       await storage.writeBufferedSegmentData(segments);
       if (!this.#isStopped) this.#dirtyPageFlushInProgress ??= this.#flushDirtyPages(segments);
     } catch (error) {
-      // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks appends to the
-      // log.
+      // The unwritten values stay in memory. They cannot pile up, because the full disk also blocks appends to the log.
       if (this.#allowRetryOrFailNode(error))
         this.#writeRetryTimer = clock.setTimer(DISK_FULL_RETRY_MS, () => {
           this.#writeRetryTimer = null;

@@ -34,7 +34,7 @@ export class RepairTracker {
     this.#clock = clock;
   }
 
-  /** The number of repairs since the process started. Rebuilds of the member's files are counted across restarts. */
+  /** The number of repairs that this process has made, plus the rebuilds of the member's files that earlier processes made. */
   get totalCount(): number {
     return REPAIR_KINDS.reduce((sum, kind) => sum + this.countOf(kind), 0);
   }
@@ -62,7 +62,7 @@ export class RepairTracker {
     this.#counts.set("rebuild", count);
   }
 
-  /** Counts and logs a repair. A node reports its repairs through the "repaired" event. */
+  /** Counts and logs a repair. */
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
     this.#recentRepairTimesMs = [...this.#recentRepairTimesMs, this.#clock.nowMs()].slice(

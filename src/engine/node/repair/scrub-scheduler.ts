@@ -37,8 +37,8 @@ export class ScrubScheduler {
   readonly #scrubber: FileScrubber | undefined;
   readonly #scrubPasses: ScrubPass[];
   /**
-   * Requests turns periodically until a new checkpoint has replaced a damaged file. In an idle single-member cluster,
-   * nothing else might trigger a turn.
+   * Wakes the node periodically until a new checkpoint has replaced a damaged file. In an idle single-member cluster,
+   * nothing else might wake it.
    */
   #wakeTimer: Timer | null = null;
   #isStopped = false;

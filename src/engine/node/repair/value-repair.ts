@@ -227,8 +227,8 @@ export class ValueRepair {
   }
 
   /**
-   * Updates a value's repair state after no member has sent a copy. `isComplete` means that all members answered, and
-   * `mayExist` that one of them has unread files that may hold a copy.
+   * Updates a value's repair state after no member has sent a copy. `isComplete` says whether all members answered.
+   * `mayExist` says whether a copy may still be in a file that some member cannot read or has not finished searching.
    */
   #handleNoIntactCopyFound(
     damaged: DamagedValueError,
@@ -257,7 +257,8 @@ export class ValueRepair {
           nowMs + (machine.damagedValueBlockingApply === damaged ? FETCH_RETRY_MS : LOST_VALUE_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: withoutAdvice(damaged.message) });
       damaged.notifyWaiters();
-      // Garbage collection skipped the unreadable segment, so make it check again.
+      // Garbage collection skips a segment while one of its values is "unreadable". That state has just ended, so make
+      // the collector reconsider the segment.
       if (before === "unreadable") machine.store.segments.damagedValues.reportDamagedSegment();
       return wake();
     }
@@ -273,9 +274,11 @@ export class ValueRepair {
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
-    // Stop this node, so that it is rebuilt from the peers that have applied the blocked entry. Normally the value must
-    // be known to be lost. But if the repair is overdue and those peers are a majority, stop even though an unreachable
-    // member might have a copy, because that member may never return.
+    // The peers in `ahead` have applied the entry that needs this value. Stop this node, so that it is rebuilt from
+    // them, in two cases:
+    // - No member has a copy of the value.
+    // - The repair is overdue, and those peers are a majority. An unreachable member might have a copy, but may never
+    //   return.
     const voters = votersOf(raft.status().configuration);
     if (isLost || (isOverdue && hasMajority(voters, new Set(ahead)))) fail(damaged);
   }

@@ -22,7 +22,7 @@ import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 
-/** A leader sends one chunk at a time, so a longer queue indicates a fault. */
+/** A leader sends one chunk at a time, so the queue reaches this limit only if something is wrong. */
 export const MAX_QUEUED_CHUNKS = 8;
 
 /** How long snapshots are refused after one did not fit on the disk, to leave the remaining space to the log. */

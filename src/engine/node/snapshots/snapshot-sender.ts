@@ -3,12 +3,12 @@
  * time, and each reply gives the offset of the next chunk. An interrupted transfer of the same snapshot can therefore
  * resume.
  *
- * If the follower stops responding, the transfer keeps its snapshot open and waits. Giving up could lose the progress,
- * because the core's next request may be for a newer snapshot.
+ * If the follower falls silent, the transfer keeps its snapshot open and waits for up to MAX_FOLLOWER_SILENCE_MS.
+ * Giving up at once could lose the progress, because the core's next request may be for a newer snapshot.
  *
  * The core receives one reply per transfer, when the follower has installed the snapshot or reports a later term. A
- * transfer ends without a reply if leadership is lost, the snapshot is superseded, or the follower makes no progress.
- * The core then retries if necessary.
+ * transfer ends without a reply if leadership is lost, the snapshot is superseded, the wait times out, or the follower
+ * keeps answering without making progress. The core then retries if necessary.
  */
 import { assert } from "../../../base/assert.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
@@ -103,16 +103,16 @@ export class SnapshotSender {
     try {
       if (source !== null && isRequestedSnapshot(source, request))
         return await this.#sendChunks(transfer, source);
-      // The requested snapshot is not the storage's current one yet. Normally the core retries until it is. But a full
-      // disk blocks the switch to the new snapshot, and this leader cannot transfer leadership until a follower has
-      // caught up. To avoid that deadlock, send the new snapshot before the switch.
+      // The storage has not switched to the requested snapshot yet. Normally the core retries until it has. But a full
+      // disk blocks the switch. A leader with a full disk must hand over to an up-to-date follower, and this follower
+      // needs the snapshot to catch up. To avoid that deadlock, send the new snapshot before the switch.
       return this.#node.diskSpace.isFull ? await this.#sendPreparedSnapshot(transfer) : null;
     } finally {
       await source?.close();
     }
   }
 
-  /** Sends a snapshot that is fully written, but that the storage cannot make its current one while the disk is full. */
+  /** Sends a snapshot that is fully written but not yet current, because a full disk blocks the switch to it. */
   async #sendPreparedSnapshot(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const source = await this.#node.storage.openPreparedSnapshot();
     if (source === null) return null;
@@ -158,7 +158,7 @@ export class SnapshotSender {
         await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
         failedAttempts = Math.min(failedAttempts + 1, MAX_FAILED_ATTEMPTS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
-        // The follower has lost its partial file. End this transfer, so that the core restarts with the newest
+        // The follower has lost its partial file. End this transfer, so that the core starts a new one with the newest
         // snapshot.
         return null;
       } else if (!hasAsked || isProbing) {

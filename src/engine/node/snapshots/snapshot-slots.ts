@@ -24,7 +24,7 @@ export interface LogGrowth {
   readonly fractionOfSnapshotThreshold: number;
 }
 
-/** Returns whether this member should take its snapshot now, before the threshold. */
+/** Returns whether this member's slot has come, so that it should take its snapshot slightly ahead of schedule. */
 export function isStaggeredSnapshotDue(
   { id, configuration }: Pick<RaftStatus, "id" | "configuration">,
   { appliedIndex, newEntries, fractionOfSnapshotThreshold }: LogGrowth,
@@ -32,8 +32,8 @@ export function isStaggeredSnapshotDue(
   if (fractionOfSnapshotThreshold < 1 - MAX_STAGGER_SHARE_OF_THRESHOLD) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
-  // Voters take turns to snapshot, in a cycle of `roundEntries` log indexes. Round that length down to a power of two,
-  // so that all members agree on it although their entry counts differ slightly.
+  // The slots repeat every `roundEntries` log indexes. Each member derives that length from its own log growth, which
+  // differs slightly between members. Rounding down to a power of two makes them agree.
   const roundEntries =
     2 ** Math.floor(Math.log2((MAX_STAGGER_SHARE_OF_THRESHOLD * newEntries) / fractionOfSnapshotThreshold));
   if (voters.length < 2 || roundEntries < slots) return false;

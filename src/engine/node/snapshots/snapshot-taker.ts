@@ -46,10 +46,10 @@ const MIN_GC_CHECKPOINT_INTERVAL_MS = 1000;
 const LOW_DISK_RECLAIM_INTERVAL_MS = 50;
 
 /**
- * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size. For this rule, a
- * store counts as at least one segment. `keepsWhenQuiet` disables the rule.
+ * A nearly idle server discards its whole log once the log exceeds this fraction of the store's size or of one segment,
+ * whichever is larger. `keepsWhenQuiet` disables the rule.
  *
- * A server is nearly idle if its log grew by less than SEGMENT_SHARE_THAT_ENDS_QUIET of a segment in LOG_DROP_DELAY_MS.
+ * A server is nearly idle if its log grew by under SEGMENT_SHARE_THAT_ENDS_QUIET of a segment in LOG_DROP_DELAY_MS.
  */
 const MAX_LOG_TO_STORE_RATIO_IF_QUIET = 1 / 8;
 const SEGMENT_SHARE_THAT_ENDS_QUIET = 1 / 256;
@@ -82,7 +82,7 @@ export class SnapshotTaker {
     readonly done: (info: SnapshotInfo) => void;
   } | null = null;
   #snapshotWaiters: SnapshotWaiter[] = [];
-  /** How many log entries to keep behind the snapshot that is being written. */
+  /** How many log entries to keep even though the snapshot in progress covers them. */
   #entryCountToKeep = 0;
   #retryAtMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
@@ -97,7 +97,7 @@ export class SnapshotTaker {
   /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
   #lastSnapshotAtMs = -Infinity;
   #collectedBytesAtLastSnapshot = 0;
-  /** Since when garbage-collected segments have been waiting for a checkpoint. */
+  /** Since when a new checkpoint has been needed, so that the files of garbage-collected segments can be deleted. */
   #checkpointNeededSinceMs: number | null = null;
   /** The number of segments repaired since the start, and how many of these repairs the last snapshot covers. */
   #segmentRepairCount = 0;
@@ -114,8 +114,8 @@ export class SnapshotTaker {
   }
 
   /**
-   * Called when a damaged segment has been repaired by moving its values elsewhere. The current checkpoint may still
-   * list the damaged segment.
+   * Called when a damaged segment has been repaired by moving its values elsewhere. A new checkpoint becomes due,
+   * because the current one may still list the damaged segment.
    */
   recordSegmentRepair(): void {
     this.#segmentRepairCount += 1;
@@ -226,8 +226,8 @@ export class SnapshotTaker {
   }
 
   /**
-   * Abandons the snapshot in progress, because a standby's full copy is about to replace the store. Also requests a
-   * checkpoint, so that the old store's files are deleted.
+   * Abandons the snapshot in progress, because a standby is about to replace its store with a copy of its source. The
+   * -1 triggers `needsCheckpointAfterGc`, so that a new checkpoint lets the old store's files be deleted.
    */
   beforeStoreReplaced(): void {
     this.#releaseFrozenState();
@@ -276,21 +276,20 @@ export class SnapshotTaker {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : MIN_GC_CHECKPOINT_INTERVAL_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
-    // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
+    // After a compaction, all members run segment GC and need a checkpoint at once. So each waits for its own turn.
     const isBusy = nowMs < this.#lastApplyAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS;
     const turnMs =
       (this.#checkpointNeededSinceMs ?? -Infinity) +
       relativePositionAmongVoters(status) * MIN_GC_CHECKPOINT_INTERVAL_MS;
-    // Do not stagger the checkpoint after a repair, because a repaired value is durable only once the checkpoint is
-    // taken.
+    // Do not wait after a repair, because a repaired value is durable only once the checkpoint is taken.
     const isUrgent = diskSpace.isLowOnSpace || storage.hasDamagedValues;
     if (isBusy && !isUrgent && nowMs < turnMs) return false;
     return this.needsCheckpointAfterGc || storage.snapshotFile?.hasKeys === true;
   }
 
   /**
-   * Returns whether to take a checkpoint and discard the log because disk space is low. Entries that followers still
-   * need are not discarded. To free those later, the checkpoint is repeated periodically even without new entries.
+   * Returns whether low disk space calls for a checkpoint that shortens the log. A checkpoint keeps the entries that
+   * followers still need. So it is repeated even without new entries, in case the followers have caught up.
    */
   #shouldDropLogForSpace({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
@@ -317,8 +316,8 @@ export class SnapshotTaker {
   }
 
   /**
-   * Whether the current checkpoint is damaged, or may list a damaged segment that has since been repaired. A new
-   * checkpoint fixes both.
+   * Whether the current checkpoint is damaged, or may still list a damaged segment whose values have been moved to
+   * other segments. A new checkpoint fixes both.
    */
   get #isCheckpointDamaged(): boolean {
     if (!this.#takesCheckpoints) return false;
@@ -393,8 +392,8 @@ export class SnapshotTaker {
   /**
    * Writes the snapshot. Resolves to its info once the storage has switched to it, or to null if it was abandoned.
    *
-   * If the server stops after the Raft core has compacted its log, the snapshot file is kept, because the pending
-   * "compact" write refers to it.
+   * Once the Raft core has compacted its log, a queued disk write refers to the snapshot file. From that point on, the
+   * file must not be deleted, even if the server stops.
    */
   async #write(
     position: LogPosition,
@@ -411,7 +410,8 @@ export class SnapshotTaker {
         );
       }
     } catch (error) {
-      // Stop the node before cleaning up: after a failed directory fsync, the log's next fsync would falsely succeed.
+      // Stop the node before cleaning up. If a directory fsync failed here, the log's next fsync could falsely succeed,
+      // because the OS reports the error only once.
       if (!isRetryableError(error)) this.#node.fail(error);
       await writer.abandon();
       if (isRetryableError(error)) throw error;

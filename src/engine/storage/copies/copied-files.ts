@@ -2,9 +2,11 @@
  * Recovers a member from a copy of its data directory that a tool such as cp or rsync made while the member was running
  * (rule P20).
  *
- * Such a tool lists the directory, and then reads the files one by one. The copy contains every write from before the
- * listing, because data files are append-only and obsolete ones are kept for a while (retention/retention-rule.ts). But
- * the state file and the end mark, which records the log's last entry, may be older or newer than the copied data.
+ * The tool lists the directory, and then reads the files one by one. The copy contains every write from before the
+ * listing, because data files are append-only and obsolete ones are kept for a while (retention/retention-rule.ts).
+ *
+ * But the state file and the end mark keep changing, so they may be older or newer than the copied data. Recovery
+ * therefore cannot rely on them, and searches for a checkpoint and log files that fit together.
  */
 import type { HardState } from "../../raft/hard-state.ts";
 import { isLessUpToDate } from "../../raft/snapshot-position.ts";
@@ -40,9 +42,9 @@ export async function detectCopiedFiles(fs: FileSystem, files: ServerPaths): Pro
   const mark = await readEndMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
-  // "touched" means either that `cp -a` overwrote the files, or that chown or chmod ran on the originals. Copying does
-  // not explain a damaged state file, so in that case treat the files as damaged originals. Treating them as a copy
-  // would skip the safeguard for a member that has forgotten its term.
+  // "touched" is ambiguous: either `cp -a` overwrote the files, or chown or chmod ran on the originals. Copying does
+  // not damage a state file, so a damaged one points to originals. The member may then have forgotten its term and
+  // vote, and only the recovery of damaged originals guards against that.
   if (provenance.kind === "touched" && (await hasDamagedStateFile(fs, files))) return null;
   return provenance.kind === "original"
     ? null
@@ -65,8 +67,8 @@ export async function findRecoverableFileSetInCopy(
       !canCopyingExplainShortLog(fs, directory, copy, found)
     )
       continue;
-    // A gap in the log is harmless if it lies beyond the last entry that the end mark file records. The log file after
-    // the gap was created later, so the copy is complete without it.
+    // A gap in the log is harmless if the entries after it lie beyond the end mark's index. Those entries were written
+    // after the tool had copied the end mark, so the copy need not include them.
     if (found.firstKnownMissingIndex > copy.endMark.index) return found;
     if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.lastPosition, found.lastPosition)))
       best = found;
@@ -86,9 +88,9 @@ function canCopyingExplainShortLog(
 ): boolean {
   if (copy.wasStoppedCleanly) return false;
   if (copy.kind === "copy") return true;
-  // Only file attributes have changed, so these may be the original files after a chown. Accept the short log only if
-  // there is no sign of damage: no torn record, no reboot, no missing log file, and no log file modified after the end
-  // mark.
+  // The log ends before the end mark's position, but only file attributes have changed. These may be chowned originals
+  // that have really lost entries. Blame copying only if nothing suggests a crash or damage: no torn record, no reboot,
+  // no missing log file, and no log file modified after the end mark.
   const name = stateFileContent.log.at(-1) ?? "";
   const modifiedMs = (each: string): number => fs.metadataOf(`${directory}/${each}`)?.modifiedAtMs ?? 0;
   return (
@@ -100,9 +102,10 @@ function canCopyingExplainShortLog(
 }
 
 /**
- * Makes a recovered set of files the member's current state. The end mark file is rewritten last. Until then it still
- * identifies the directory as a copy, so a recovery that is interrupted by a crash runs again. The caller must hold the
- * data directory's lock.
+ * Makes a recovered set of files the member's current state. The caller must hold the data directory's lock.
+ *
+ * The end mark is rewritten last, because its mismatched fingerprint is what identifies the directory as a copy
+ * (origin.ts). If a crash interrupts this function, the next start therefore repeats the recovery.
  */
 export async function adoptFileSet(
   fs: FileSystem,

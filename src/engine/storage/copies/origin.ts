@@ -5,9 +5,11 @@
  *
  *   what has happened                                      what differs                   verdict
  *   mv, a reboot, a snapshot of the volume, damage         nothing                        original
- *   a copy in a new place; rsync or tar over old files     the mark is another file       copy
- *   cp -r over the old files                               the lock was written to        copy
- *   cp -a over the old files; chown -R, chmod -R           the lock's attributes changed  touched
+ *   a copy in a new place; rsync or tar over old files     the end mark's file id         copy
+ *   cp -r over the old files                               the lock file's mtime          copy
+ *   cp -a over the old files; chown -R, chmod -R           the lock file's ctime          touched
+ *
+ * "touched" means that the files may be either a copy or the originals.
  */
 import { crc32 } from "node:zlib";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -15,8 +17,8 @@ import { END_MARK_FILE, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
 /**
- * The longest time that a copy tool is assumed to need between creating a small file and last writing to it, even on a
- * busy machine.
+ * An end mark without a fingerprint counts as a copy if it was last modified less than this long after its creation. A
+ * copy tool is assumed to write a small file within this time, even on a busy machine.
  */
 const MAX_SMALL_FILE_COPY_MS = 250;
 
@@ -39,11 +41,11 @@ export function directoryFingerprint(fs: FileSystem, directory: string): string 
 }
 
 /**
- * Detects copied files by comparing the directory's fingerprint with `recorded`, the one stored in the end mark file.
+ * Detects copied files by comparing the current `directoryFingerprint` with `recorded`, the one stored in the end mark.
  *
- * Release 0.4 stored no fingerprint, so the end mark's timestamps decide instead. A member keeps rewriting the original
- * long after creating it. In a copy, the modification time is either just after the creation time, or before it if the
- * tool preserves timestamps.
+ * Release 0.4 stored no fingerprint, so the end mark's timestamps decide instead. A member keeps rewriting its end mark
+ * long after creating the file. A copied end mark has an mtime just after its creation time, or even before it if
+ * timestamps were preserved, as with `cp -a`.
  */
 export function provenanceOf(
   fs: FileSystem,
@@ -59,7 +61,8 @@ export function provenanceOf(
   const [isInPlace = false, isSameMark, isSameLock, isUnwritten, isUnchanged] = recorded
     .split(" ")
     .map((part, at) => part === present[at]);
-  // Operators delete lock files, so a new lock file does not indicate a copy.
+  // No member writes to the lock file, so a changed mtime shows that a copy overwrote it. An entirely new lock file
+  // proves nothing, because operators sometimes delete the old one.
   if (!isSameMark || (isSameLock && !isUnwritten)) return { kind: "copy", isOriginalDirectory: isInPlace };
   return { kind: isSameLock && !isUnchanged ? "touched" : "original", isOriginalDirectory: isInPlace };
 }

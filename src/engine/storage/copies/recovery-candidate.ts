@@ -55,7 +55,10 @@ export interface RecoverableFileSet {
    * reads the file's padding.
    */
   readonly hasHoleInLog: boolean;
-  /** The earliest entry after `lastPosition` that another file proves to have existed; Infinity if there is none. */
+  /**
+   * A file's name can show that the log once reached a certain index. This is the lowest of those indexes after
+   * `lastPosition`, or Infinity if there is none.
+   */
   readonly firstKnownMissingIndex: LogIndex;
 }
 
@@ -100,8 +103,8 @@ export async function* recoverableFileSets(
 }
 
 /**
- * Resolves to the first candidate that is not known to lack log entries, or to null. Rejects if a file is unreadable or
- * belongs to another member.
+ * Resolves to the first recoverable file set that shows no sign of missing log entries, or to null. Rejects if a file
+ * is unreadable or belongs to another member.
  */
 export async function findCompleteFileSet(
   fs: FileSystem,
@@ -123,8 +126,9 @@ async function readFileSetForCheckpoint(
   if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   const { logFileNames: log, entries, ...chain } = await readLogChainAfter(directory, base);
-  // Reject a candidate that has no log files but should have some. A member keeps the log file that contains the
-  // checkpoint's last entry, unless that entry is the last in the file.
+  // A file set may have no log files, because a member deletes a log file that a checkpoint covers completely. But
+  // files are missing if the state file pairs this checkpoint with a log file that starts at or before it, or if the
+  // set has no checkpoint although the state file names one.
   const lacksLog = stateFileContent.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === stateFileContent.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
@@ -227,13 +231,15 @@ function wasCopiedMidWrite(bytes: Buffer, offset: number): boolean {
   const end = bytes.indexOf(RECORD_TERMINATOR, offset);
   if (nul === -1 || (end !== -1 && end < nul)) return false;
   if (nul > offset && nul % SECTOR_BYTES === 0) return false;
-  // Copy tools read whole sectors, so the rest of the sector must be unwritten too.
+  // A tool such as cp reads a whole sector at once. If the writer had not reached `nul` by then, it had not reached the
+  // rest of the sector either, so the rest must be NULs too.
   return bytes.subarray(nul, nul - (nul % SECTOR_BYTES) + SECTOR_BYTES).every((byte) => byte === 0);
 }
 
 /**
- * Resolves to the file number of each segment, or to null if a segment is missing. Only the checksums of the keys files
- * are compared, because a keys file contains the checksums of its values.
+ * Finds the files of the `segments` that a checkpoint lists. Resolves to their file numbers, or to null if a segment is
+ * missing. A segment is recognised by the checksum of its keys file alone, because that file contains the checksums of
+ * the values.
  */
 async function findSegmentNumbers(
   { fs, directory, fileNames, stateFileContent }: FileSetSearchContext,

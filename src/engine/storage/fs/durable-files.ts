@@ -29,8 +29,8 @@ export async function replaceFile(
   syncReferenced?: SyncReferencedFilesCallback,
 ): Promise<void> {
   const temporary = temporaryPath(path);
-  // Delete an old temporary file instead of overwriting it. After a power loss during a rename, both names may refer to
-  // the same file.
+  // Delete an old temporary file instead of overwriting it. A power loss during a rename can leave `temporary` and
+  // `path` as two links to one file, so overwriting `temporary` would destroy `path`.
   if (fs.exists(temporary)) await removeFile(fs, temporary, "noData");
   await fs.writeFile(temporary, data);
   // Sync before the rename. Otherwise a power loss could leave partial content under the final name.
@@ -51,7 +51,7 @@ export async function makeDirectoryDurably(fs: FileSystem, path: string): Promis
   await syncParent(fs, path);
 }
 
-/** Resolves to whether a directory is missing. A permission error, as with mode 0711, means that it exists. */
+/** A directory that this process is not permitted to list counts as existing. */
 async function isDirectoryMissing(fs: FileSystem, path: string): Promise<boolean> {
   try {
     return (await fs.listDirectory(path)) === null;
@@ -62,8 +62,8 @@ async function isDirectoryMissing(fs: FileSystem, path: string): Promise<boolean
 }
 
 /**
- * Makes a directory's name durable. Skips a parent that cannot be synced: an unreadable one, or the read-only image on
- * which a volume is mounted.
+ * Makes a directory's name durable by syncing its parent. Skips a parent that is unreadable or does not support fsync,
+ * such as a container's read-only root file system.
  */
 async function syncParent(fs: FileSystem, path: string): Promise<void> {
   try {

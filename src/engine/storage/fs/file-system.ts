@@ -27,7 +27,7 @@ export interface FileMetadata {
   readonly id: string;
   /** The creation time; 0 if the file system does not record it. */
   readonly createdAtMs: number;
-  /** When the content was last written. A tool can set this. */
+  /** When the content was last written. Unlike `statusChangedAtMs`, it can be backdated, for example by `cp -a`. */
   readonly modifiedAtMs: number;
   /** When the content or an attribute last changed. */
   readonly statusChangedAtMs: number;
@@ -118,8 +118,9 @@ export interface AppendableFile {
   /** Resolves to the content of a file that was deleted while it was open; to null if it still has a name. */
   readIfDeleted?(): Promise<Uint8Array | null>;
   /**
-   * Makes everything durable that was appended before the call. Also rejects if the file was deleted, moved or
-   * replaced, because a restart would not find the data. Detecting that can lag by 5 ms.
+   * Makes everything durable that was appended before the call. Rejects if the fsync fails, or if the file was deleted,
+   * moved or replaced, because a restart would not find the data. A deletion, move or replacement within the last 5 ms
+   * may go unnoticed.
    */
   sync(): Promise<void>;
   /** Cuts the file to `size` bytes. Not durable before the next `sync`. */

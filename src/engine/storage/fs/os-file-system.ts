@@ -48,7 +48,7 @@ const RESOURCE_ERRNOS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFIL
  */
 const STILL_AT_PATH_CHECK_INTERVAL_MS = 5;
 
-/** Appends up to this size are written synchronously, because the thread pool costs more than the copy. */
+/** Appends up to this size are synchronous, because using the thread pool costs more than writing to the page cache. */
 const MAX_BLOCKING_WRITE_BYTES = 64 * 1024;
 /** IOV_MAX of Linux and macOS. */
 const MAX_WRITE_BUFFERS = 1024;
@@ -99,7 +99,7 @@ export class OsFileSystem implements FileSystem {
     const stats = statsAt(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
-    // Prefer the creation time as id: device numbers change at a reboot, and a restore often reuses inodes.
+    // Device and inode would make a poor id: device numbers change at a reboot, and a restore often reuses inodes.
     return {
       id: String(createdMs || stats.ino),
       createdAtMs: createdMs,
@@ -310,7 +310,7 @@ class OsReadableFile implements ReadableFile {
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     return withErrorContext(`cannot read ${this.#path}`, async () => {
       const bytes = Buffer.allocUnsafe(maxBytes);
-      // The kernel may return fewer bytes although there are more.
+      // Loop, because the kernel may return a short read before the end of the file.
       for (let filled = 0; filled < maxBytes;) {
         const { bytesRead } = await this.#handle.read(bytes, filled, maxBytes - filled, offset + filled);
         if (bytesRead === 0) return bytes.subarray(0, filled);
@@ -339,7 +339,7 @@ class ReopenableReadableFile implements ReadableFile {
     this.size = size;
   }
 
-  /** Uses a descriptor of its own, because the pool may close the cached one during an asynchronous read. */
+  /** Opens the file again, because `descriptorPool` may close the descriptor of `#file` during an asynchronous read. */
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
     const { path } = this.#file;
     const file = new OsReadableFile(
@@ -385,13 +385,13 @@ function readFullySync(
     }
     return filled;
   } catch (error) {
-    // Callers treat "io" as damage, so only system call errors are converted. Any other error is a bug.
+    // Only a failed system call becomes RaftKvError "io", which callers treat as damage. Any other error is a bug.
     if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
     throw ioError(`cannot read ${path}`, error);
   }
 }
 
-/** Opens a regular file. Linux would also open a directory for reading. `size` is in bytes. */
+/** Opens a regular file. It checks the file type itself, because Linux lets a directory be opened for reading. */
 async function openFile(
   path: string,
   flags: "r" | "a",
@@ -449,7 +449,7 @@ function tryLockWithSqlite(path: string): Database | null {
   let database: Database | null = null;
   try {
     database = new Database(path);
-    // Nothing is ever written, so do without a journal file.
+    // Do not wait for the lock. Keep the journal in memory, because nothing is ever written.
     database.run("PRAGMA busy_timeout = 0");
     database.run("PRAGMA journal_mode = MEMORY");
     database.run("BEGIN EXCLUSIVE");
@@ -484,7 +484,10 @@ async function nullOnErrno<T>(
   }
 }
 
-/** Converts a system error to "diskFull" or "io". Never use it for a sync: "diskFull" is retried, and a sync must not be. */
+/**
+ * Converts a system error to "diskFull" or "io". Never use it for a failed fsync: callers retry after "diskFull", and
+ * retrying an fsync is unsafe.
+ */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
   return RESOURCE_ERRNOS.has(errnoOf(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })

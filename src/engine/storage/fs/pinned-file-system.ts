@@ -13,13 +13,13 @@ export class ReplacedDirectoryError extends RaftKvError {
 }
 
 export interface DirectoryBoundFileSystem extends FileSystem {
-  /** Throws ReplacedDirectoryError if a pinned directory was deleted, moved or replaced. */
+  /** Throws ReplacedDirectoryError if a directory that this file system is bound to was deleted, moved or replaced. */
   throwIfDirectoryReplaced(): void;
 }
 
 /**
- * Returns a view of `fs` that rejects every call by path once one of `directories` was replaced, for example by a
- * mount. Open files stay usable, because they still belong to the member.
+ * Returns a view of `fs` that is bound to `directories`. Once one of them is replaced, for example by a mount, all
+ * operations that take a path fail. Open files stay usable, because they still belong to the member.
  */
 export function directoryBoundFileSystem(
   fs: FileSystem,

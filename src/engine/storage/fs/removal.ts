@@ -1,8 +1,10 @@
 /**
  * The only module that may remove, truncate or replace a member's files (rule P15, enforced by
  * `tests/architecture.test.ts`). Each caller must pass the reason why no acknowledged data is lost. If no reason
- * applies, the file is set aside instead (rebuild/set-aside.ts). Members pass a file system that fails if their
- * directory was replaced (pinned-file-system.ts).
+ * applies, the file is set aside instead (rebuild/set-aside.ts).
+ *
+ * If a member's directory is replaced while it runs, the new directory's files are safe too, because the member's
+ * `FileSystem` refuses to touch them (pinned-file-system.ts).
  */
 import { basename } from "node:path";
 import { assert } from "../../../base/assert.ts";
@@ -51,7 +53,7 @@ export function moveFile(fs: FileSystem, from: string, to: string): Promise<void
   return fs.rename(from, to);
 }
 
-/** Truncates a file to `size` bytes, without syncing it. */
+/** Truncates a file to `size` bytes, without syncing it. `evidence` says why no acknowledged data is lost. */
 export function truncateOpenFile(
   file: AppendableFile,
   size: number,

@@ -38,8 +38,8 @@ export class DiskReserve {
   readonly sizingUnitBytes: number;
   /**
    * The file operations that have failed on a full disk and are being retried. The reserve does not grow while there
-   * are any. Otherwise an operation that free space cannot help, as when the disk is out of inodes, would drain each
-   * refill in an endless loop.
+   * are any. An operation may keep failing however much space is freed, as when the disk is out of inodes. It would
+   * drain each refill of the reserve, in an endless loop.
    */
   readonly callsAwaitingSpace = new Set<object>();
   readonly #fs: FileSystem;
@@ -65,10 +65,7 @@ export class DiskReserve {
     return this.#fs.exists(this.#path) ? this.#size : 0;
   }
 
-  /**
-   * Counts the times that the reserve has freed disk space. A failed write compares this count to see whether a retry
-   * may succeed.
-   */
+  /** If this count has grown since a failed write began, a retry of that write may succeed. */
   get timesSpaceFreed(): number {
     return this.#timesSpaceFreed;
   }

@@ -1,7 +1,8 @@
 /**
- * Converts log entries of format 1 to the current format. Duplicate writes become no-ops. Whether a write is a
- * duplicate depends only on the preceding log, not on a server's snapshot or commit index, so all servers convert an
- * entry to the same bytes.
+ * Converts log entries of format 1 to the current format. Duplicate writes become no-ops.
+ *
+ * Each server converts its own log, and all must produce the same bytes. They do, because only the earlier entries
+ * decide whether a write is a duplicate. A server's snapshot position and commit index play no part.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { encodeWtf8 } from "../../../base/text.ts";

@@ -3,7 +3,7 @@
  *
  *   <crc> {"format":1,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
  *   <crc> {"index":1,"term":1,"synced":0,"kind":"put","key":"k","value":"v"}
- *   <crc> {"sealed":true,"nextIndex":2}        once the next file is durable
+ *   <crc> {"sealed":true,"nextIndex":2}        appended when the next log file is durable
  *
  * `synced`: the log was durable up to that index. A torn write is distinguished from corruption as in log-file.ts.
  */

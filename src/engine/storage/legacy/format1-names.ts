@@ -1,6 +1,6 @@
 /** The names of the files of format 1 in a server's directory. No later format uses them. */
 
-/** The file that reserves disk space for elections. It holds no data. */
+/** The file that reserves disk space, so that a term and vote can still be saved on a full disk. It holds no data. */
 export const FORMAT_1_RESERVE_FILE = "reserve";
 
 export function isFormat1LogFile(name: string): boolean {

@@ -9,15 +9,16 @@ interface Session {
   /** The lowest call number that the frontend may still retry. */
   readonly lowestPendingCall: number;
   /**
-   * Calls below this number are forgotten. Each call moves it towards `lowestPendingCall`, by at most
-   * MAX_CALLS_FORGOTTEN_AT_ONCE.
+   * Calls below this number are forgotten. The number catches up with `lowestPendingCall` gradually, by at most
+   * MAX_CALLS_FORGOTTEN_AT_ONCE for each new call of the session.
    */
   readonly lowestRetainedCall: number;
   /** The highest call number that was evicted from `appliedCalls` for lack of capacity, although the frontend could still retry it. */
   highestEvictedCall: number;
   /**
-   * The number of the call that opened this session. Retries of earlier calls are refused, because an expired session
-   * may have applied them. 0 if no session had expired when this one was opened.
+   * Retries of calls below this number are refused, because an earlier, expired session may have applied them. If any
+   * session had expired when this one was opened, it is the number of the opening call. If none had, it is 0, which
+   * refuses nothing.
    */
   readonly firstCallNumber: number;
 }

@@ -22,11 +22,11 @@ export interface LoadedFormat1Files {
   readonly stateFileContent: Format1State;
   readonly snapshot: SnapshotContent | null;
   /**
-   * The entries after the snapshot, committed or not. Earlier entries cannot be converted, because it is no longer
-   * known which of them were duplicates.
+   * The entries after the snapshot, committed or not. Earlier entries cannot be converted: conversion turns duplicate
+   * writes into no-ops, and it is no longer known which of those entries were duplicates.
    */
   readonly entries: readonly Entry[];
-  /** Log messages that describe the changes which startup makes to the files. */
+  /** One message for the operator about each change that startup makes to the files. */
   readonly descriptionsOfRepairs: readonly string[];
 }
 
@@ -139,8 +139,9 @@ function entriesAfter(
   }
   const entries = logFiles.flatMap((logFile) => logFile.entries);
   const isInstalled = isSamePosition(snapshot, installingSnapshot);
-  // To install a snapshot, format 1 emptied the old log file, created a new one, and then deleted the old one. A crash
-  // before the deletion leaves a harmless gap between the two files.
+  // To install a snapshot, format 1 emptied the old log file, created a new one that starts after the snapshot, and
+  // then deleted the old one. A crash before the deletion leaves two empty files whose indexes are not consecutive.
+  // That gap is harmless, because the snapshot covers it.
   if (isInstalled && entries.length === 0 && isSamePosition(snapshot, last.lastPosition)) return [];
   requireNoGap(logFiles);
   const reaches = (position: LogPosition): boolean =>

@@ -6,7 +6,7 @@
  *   ,["<crc>",{"data":["k1","v1"]}]
  *   ,["<crc>",{"requests":["1/9","<fingerprint>",44]}]
  *   ,["<crc>",{"routedCalls":["4/7",45]}]
- *   ,["<crc>",{"sessions":["4",7,7,0,0,45]}]        pending, released, forgotten, opener, log index
+ *   ,["<crc>",{"sessions":["4",7,7,0,0,45]}]        router id, the four fields of a `Session`, log index
  *   ,["<crc>",{"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}]
  *   ]
  *

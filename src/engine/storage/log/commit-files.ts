@@ -30,8 +30,8 @@ export class CommitIndexFiles {
   readonly #directory: string;
   readonly #clusterId: string;
   /**
-   * The position last read from or written to the commit hint file. It is null during a write, and if startup found no
-   * valid hint. The file may be torn in both cases, so it is then not checked for damage.
+   * The position that COMMIT_HINT_FILE should contain, against which the file is checked for damage. Null disables the
+   * check while the file may be torn: during a write, or after startup has found no valid position in it.
    */
   #commitHintPosition: LogPosition | null = null;
   #pendingRewrite: Promise<boolean> | null = null;

@@ -42,8 +42,8 @@ const MAX_PADDING_BYTES = 128 * 1024;
  */
 const MIN_APPENDS_TO_FIT_IN_PADDING = 8;
 /**
- * A common divisor of the disk block size and the maximum log file size. Normal writing can leave a log file ending at
- * a block boundary or at that maximum, so `isPossibleLogFileSize` accepts every multiple of this number.
+ * An intact log file may end at a disk block boundary, or at the maximum log file size. Both are multiples of this
+ * number, so `isPossibleLogFileSize` covers both cases with one test.
  */
 const FILE_SIZE_ALIGNMENT_BYTES = 16;
 /** Large appends are split into writes of about this size, so that one reused buffer is enough. */
@@ -70,8 +70,8 @@ export interface LogContent {
 export interface DiskLogDependencies {
   readonly fs: FileSystem;
   /**
-   * The file system for reading entries. It fails at once when file descriptors run out, whereas `fs` would wait and
-   * report a full disk.
+   * The file system for reading entries. It fails at once when file descriptors run out. `fs` would handle that
+   * shortage like a full disk, and wait for it to end.
    */
   readonly readingFs?: FileSystem;
   readonly directory: string;
@@ -125,8 +125,8 @@ export class DiskLog {
   }
 
   /**
-   * Opens a log that recovery has read. Cuts off a torn write, and makes the last log file durable: after a killed process
-   * its last entries may be in the page cache only.
+   * Opens a log that recovery has read, and cuts off a torn write. Also syncs the last log file: if the previous
+   * process was killed, the last entries may be only in the page cache.
    */
   static async open(
     parts: DiskLogDependencies,
@@ -209,7 +209,10 @@ export class DiskLog {
     return read;
   }
 
-  /** Marks a file as damaged. It gets no more appends, so that a checkpoint can replace it. May be called at any time. */
+  /**
+   * Marks a file as damaged. New entries go to a new file, so that a checkpoint can cover all of the damaged file and
+   * delete it. May be called at any time.
+   */
   async markDamaged(logFile: LogFile): Promise<void> {
     if (
       !this.#logFiles.includes(logFile) ||

@@ -5,11 +5,12 @@
  *
  * The mark is one text record, padded with spaces, that fits in a sector:
  *
- *   <crc> {"cluster":<CRC-32 of its id>,"index":812,"term":7,"bootId":"…","origin":"…"}
+ *   <crc> {"cluster":<CRC-32 of the cluster id>,"index":812,"term":7,"bootId":"…","origin":"…"}
  *
  * It is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second,
  * and before the log is truncated. So the mark is never ahead of the log. It can lag only after a power loss, which
- * recovery detects by the changed boot id. A clean stop syncs a mark with an empty boot id.
+ * recovery detects by the changed boot id. A clean stop syncs a mark with an empty boot id, which tells recovery to
+ * trust the mark even after a reboot.
  */
 import { dirname } from "node:path";
 import { crc32 } from "node:zlib";

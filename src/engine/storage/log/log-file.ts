@@ -24,7 +24,7 @@ import { CLUSTER_V1_FILE_FORMAT } from "../server-files.ts";
 import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
 import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 
-/** What the log keeps in memory of a log file. */
+/** The in-memory metadata of one log file. */
 export interface LogFile {
   readonly name: string;
   readonly firstIndex: LogIndex;

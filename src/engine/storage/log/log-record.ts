@@ -32,12 +32,12 @@ const TERMINATOR_BUFFER = Buffer.of(RECORD_TERMINATOR);
 
 const INITIAL_BUFFER_BYTES = 16 * 1024;
 /**
- * An encoding buffer above this size is freed after use. The 1 MiB writes of disk-log.ts stay below it, unless their
- * last entry exceeds 1.5 MiB.
+ * An encoding buffer above this size is freed after use. The size fits a 1 MiB write of disk-log.ts plus a last entry
+ * of 1.5 MiB, which escaping can double to 3 MiB.
  */
 const MAX_REUSED_BUFFER_BYTES = 4 * 1024 * 1024;
 
-/** A command above this size is escaped straight from its own buffer, which saves a copy. */
+/** A command is normally copied into a scratch buffer, and escaped from there. A command above this size skips the copy. */
 const MAX_SHORT_RECORD_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 

@@ -1,6 +1,6 @@
 /**
- * Escapes and unescapes the bytes of a log record (log-record.ts) 16 at a time. JavaScript has no vector instructions, and a loop over the bytes would be the largest
- * cost of a large put. So the loop is in WebAssembly: vector-escape.wat.
+ * Escapes and unescapes a log record (log-record.ts), 16 bytes at a time. A byte-by-byte loop would be the largest cost
+ * of a large put. JavaScript has no vector instructions, so the loop is in WebAssembly: vector-escape.wat.
  */
 import { VECTOR_ESCAPE_WASM } from "./vector-escape-wasm.ts";
 

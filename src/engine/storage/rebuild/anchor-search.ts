@@ -1,11 +1,12 @@
 /**
- * Locates values in a values file whose keys file is damaged or missing (rule G12).
+ * Locates values in a values file whose own keys file is damaged or missing (rule G12).
  *
- * Searching every offset for a value's own CRC-32 is unsafe: in 128 MiB, one search in 32 finds a false match. So the
- * search looks for anchors, which are the values that some keys file lists next to the wanted value. The anchors yield
- * a few candidate offsets, and the wanted value's checksum is tested only there.
+ * Searching every offset for a lost value's CRC-32 is unsafe: in 128 MiB, one search in 32 finds a false match. So the
+ * search looks for the value's neighbours instead. It learns them from any other keys file that lists the value, or
+ * from the readable part of the damaged one. The neighbours yield a few candidate offsets, and the lost value's
+ * checksum is tested only there.
  *
- * Example: a keys file lists A (100 bytes) right before the wanted B. A scan finds A's checksum at offset 4000, so B's
+ * Example: a keys file lists A (100 bytes) right before the lost B. A scan finds A's checksum at offset 4000, so B's
  * checksum is tested at offset 4100.
  */
 import { RollingCrc32 } from "../../../base/crc/rolling-crc.ts";
@@ -18,7 +19,7 @@ import { scanForRecordHeaders } from "./key-records.ts";
  * the nearest one may be damaged too.
  */
 const NEIGHBOURS_ON_EACH_SIDE = 2;
-/** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
+/** Each offset tried risks an accidental checksum match. These two limits bound the offsets tried per value and file. */
 const MAX_NEIGHBOURS_PER_LOST_VALUE = 16;
 const MAX_MATCHES_PER_CHECKSUM = 8;
 /** For values of up to this many bytes, the length and the CRC-32 identify the value uniquely. */
@@ -55,7 +56,7 @@ export class LostValueSearch {
     return this.#foundValues.get(lengthAndChecksumKey(name)) ?? null;
   }
 
-  /** Reads a keys file, which may be damaged, and records the neighbours of each wanted value as anchors for the search. */
+  /** Reads a keys file, which may be damaged, and records which values it lists before and after each lost value. */
   async collectNeighboursFromKeysFile(chunks: AsyncIterable<Uint8Array>): Promise<void> {
     /** The preceding records, nearest first. */
     const recent: LengthAndChecksum[] = [];
@@ -119,8 +120,8 @@ export class LostValueSearch {
   }
 
   /**
-   * Tests whether the value `first` is at `firstOffset`. A match also gives the offsets of any wanted values next to
-   * it, so those are tested without another scan.
+   * Tests whether the lost value `first` is at `firstOffset`. Other lost values may lie at a known distance from
+   * `first`. After a match, they are tested too, without another scan.
    */
   async #lookForValueAtOffset(
     file: ReadableFile,
@@ -158,7 +159,7 @@ async function findOffsetsMatchingChecksums(
   checksums: readonly number[],
 ): Promise<ReadonlyMap<number, readonly number[]>> {
   const offsets = new Map(checksums.map((checksum): [number, number[]] => [checksum, []]));
-  // This prefilter avoids the map lookup at most offsets.
+  // Most offsets match no checksum. This filter rules them out without a map lookup.
   const filter = new Uint8Array(CHECKSUM_FILTER_MASK + 1);
   for (const checksum of checksums) filter[checksum & CHECKSUM_FILTER_MASK] = 1;
   const window = new RollingCrc32(await file.read(0, length));

@@ -1,5 +1,5 @@
 /**
- * Verifies every value of a member's checkpoint before other copies are deleted (rule P15). File checksums are not
+ * Verifies every value of a member's checkpoint before its set-aside files are deleted (rule P15). File checksums are not
  * enough, because a segment may have been written with an already damaged value (rule G11).
  */
 import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";

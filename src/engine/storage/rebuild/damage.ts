@@ -1,4 +1,7 @@
-/** Distinguishes damage, which a rebuild repairs, from other reasons to refuse a member's files at startup (rules P4, P10). */
+/**
+ * Decides whether a member's files were refused at startup because they are damaged, or for another reason. A rebuild
+ * can repair only damage (rules P4, P10).
+ */
 import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { replaceFile } from "../fs/durable-files.ts";
@@ -69,8 +72,8 @@ export async function findDamage(
 ): Promise<StorageDamage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARKER_FILE || isFormat1DataFile(name)) === true) return null;
-  // Verify the values only if the member has stopped because of a damaged value. Normally that is not needed, because a
-  // running member repairs damaged values itself.
+  // A running member usually repairs damaged values itself, so startup need not verify them. If that repair failed, the
+  // member has marked its files as damaged and stopped. Only then are the values verified here.
   const isMarked = isMarkedDamaged(fs, files);
   const found = await tryRead(async () =>
     closeSegments(
@@ -119,8 +122,8 @@ export async function hasDamagedStateFile(
   const names = (await fs.listDirectory(directory)) ?? [];
   if (names.some(isFormat1DataFile)) return false;
   const bytes = await fs.readFile(stateFile);
-  // A missing state file counts as lost only if other files show that the member has run. A snapshot alone does not
-  // show that, because an interrupted restore also leaves a snapshot without a state file.
+  // A missing state file is damage only if other files show that the member has run. A snapshot alone does not show
+  // that, because an interrupted restore also leaves a snapshot without a state file.
   if (bytes === null)
     return (
       names.some(isLogFile) ||

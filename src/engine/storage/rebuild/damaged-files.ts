@@ -1,7 +1,8 @@
 /**
- * Keeps copies of the most recent damaged files in the member's directory, for inspection. A rebuild saves
- * `damaged-<number>-<name>`, so the highest number also counts the rebuilds across restarts. A repair by a running
- * member saves `damaged-running-<number>-<name>`, with separate numbers.
+ * Keeps copies of the most recent damaged files in the member's directory, for inspection.
+ *
+ * A member's Nth rebuild saves `damaged-<N>-<name>`. After a restart, these names tell how many rebuilds there have
+ * been. A repair by a running member saves `damaged-running-<N>-<name>`, with separate numbers.
  */
 import { basename } from "node:path";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -37,8 +38,8 @@ export function countRebuilds(fs: FileSystem, { directory }: ServerPaths): Promi
 }
 
 /**
- * Saves a numbered copy of the damaged file that caused a rebuild, and resolves to the copy's path. On a full disk the
- * copy is empty or missing.
+ * Tries to save a numbered copy of the damaged file that caused a rebuild. Resolves to the intended path, even if a
+ * full disk has left the copy empty or prevented its creation.
  */
 export async function saveDamagedCopy(
   fs: FileSystem,

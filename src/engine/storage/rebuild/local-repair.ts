@@ -40,16 +40,18 @@ export async function restoreStateFile(fs: FileSystem, files: ServerPaths): Prom
 }
 
 /**
- * Cuts off the damaged end of the log, so that the member can start. The file keeps its name, so an intact copy can be
- * put back.
+ * Cuts off the damaged end of the log, so that the member can start. The file is truncated in place, so an operator who
+ * has an intact copy can still overwrite it.
  *
- * If acknowledged entries are lost, the member abstains until it has them again. The repair is therefore refused if the
- * last acknowledged entry is unknown. It is also refused with fewer than three voters, who could not elect a leader
- * while one abstains.
+ * If acknowledged entries are lost, the member must abstain from elections until it has them again. The repair is
+ * refused when that cannot work:
  *
- * The exception is a cluster of two whose other voter has intact files (`hasIntactPeer`). That peer has every committed
- * entry, and every leader needs its vote, so this member need not abstain. `hasIntactPeer` is ignored if the log lists
- * three or more voters, because they can commit without the peer.
+ * - The last acknowledged entry is unknown.
+ * - There are fewer than three voters, so no leader could be elected while one abstains.
+ *
+ * Abstaining is unnecessary if there are two voters, and the other one has intact files (`hasIntactPeer`). That peer is
+ * part of every majority, so it has every committed entry, and every leader needs its vote. This does not hold for
+ * three or more voters, so there `hasIntactPeer` is ignored.
  */
 export async function truncateDamagedLogTail(
   fs: FileSystem,
@@ -77,8 +79,8 @@ export async function truncateDamagedLogTail(
     .then(() => file.sync())
     .finally(() => file.close());
   await removeFile(fs, `${files.directory}/${COMMIT_HINT_FILE}`, "noData");
-  // Delete the state file's copy. It does not record that the member abstains, so a later repair must not restore it
-  // (lost-state.ts).
+  // Delete the spare copy of the state file, which predates this repair. If lost-state.ts later restored that copy, the
+  // member would forget that it must abstain.
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
   await (

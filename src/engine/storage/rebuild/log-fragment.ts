@@ -57,8 +57,8 @@ export function readFragment(name: string, file: Buffer): LogFragment {
   let readableEnd = bytes.indexOf("\n") + 1;
   const header = JSON.parse(decodeTextRecord(bytes, 0, readableEnd - 1) ?? "null");
   if (header?.firstIndex === lastIndex + 1) fragment.terms.set(lastIndex, header.previousTerm);
-  // If a record terminator comes before the first newline, then the header has lost its newline, and the one found is
-  // part of a record. In that case, scan for records from the start of the file.
+  // The header should end at the first newline. If a record terminator comes earlier, the header's newline was
+  // destroyed, and `readableEnd` points into a record. In that case, scan for records from the start of the file.
   if (bytes.subarray(0, readableEnd).includes(RECORD_TERMINATOR)) readableEnd = 0;
   const seen: LogPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
   for (
@@ -66,7 +66,8 @@ export function readFragment(name: string, file: Buffer): LogFragment {
     (end = bytes.indexOf(RECORD_TERMINATOR, start)) !== -1;
     start = end + 1
   ) {
-    // Skip zeroed bytes, which may have erased the previous record's terminator.
+    // A zeroed block may have wiped out the previous record's terminator, so this range may span two records. An intact
+    // record contains no NUL, so it can only start after the last NUL.
     start += bytes.subarray(start, end).lastIndexOf(0) + 1;
     const entry = decodeLogRecord(bytes, start, end)?.entry;
     if (entry === undefined || entry.index < fragment.firstIndex) continue;

@@ -16,9 +16,9 @@ import { encodeStateFile, readCopyOfStateFile } from "../state-file.ts";
 import { hasDamagedStateFile } from "./damage.ts";
 
 /**
- * A member that has lost its state file advances its term by this much, so that it cannot vote twice in one term. The
- * member takes its old term from the state file's copy. That copy is not synced, so a power loss may have dropped its
- * last updates. No cluster holds this many elections in the short time by which the copy can lag.
+ * A member that has lost its state file reads its term from the file's spare copy. That copy is not synced, so after a
+ * power loss it may say term 7 although the member has voted in term 8. To avoid voting twice in a term, the member
+ * skips this many terms. No cluster holds that many elections in the short time by which the copy can lag.
  */
 const LOST_STATE_TERM_BUMP = 1000;
 

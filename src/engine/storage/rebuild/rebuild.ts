@@ -4,13 +4,14 @@
  * majority:
  *
  *   1. Reconstruct the log, backwards from its end, from the log files of all members (log-fragment.ts).
- *   2. Find a snapshot, on any member, that leaves no gap before that log. A snapshot has only committed entries, so it
- *      may also replace a shorter or conflicting log. If all snapshots are damaged, repair one (snapshot-copy.ts).
+ *   2. Find a snapshot, on any member, that covers all entries before the reconstructed log. A snapshot has only
+ *      committed entries, so it may also replace a shorter or conflicting log. If all snapshots are damaged, repair one
+ *      (snapshot-copy.ts).
  *   3. Write the snapshot's files that are missing or damaged here (segment-copy.ts), and the entries after it.
  *   4. Replace the state file. If the snapshot came from a peer, set the old files aside.
  *
- * The member then has every entry that it has acknowledged, and can vote at once. A crash before step 4 loses nothing,
- * because step 3 replaces a file only with one that has all its content.
+ * The member then has every entry that it has acknowledged, and can vote at once. A crash before step 4 loses nothing:
+ * whenever step 3 overwrites a file, the new file contains everything that the old one did.
  */
 import { FIRST_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../../kv/store/value-segment.ts";
@@ -144,8 +145,8 @@ export async function resetFilesForRejoin(
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${EARLIER_INCARNATION_MARKER_FILE}`, "noData");
   await beginSetAside(fs, files, state);
-  // Delete the copy of the old state file. If the member campaigned without success before it rejoined, that copy may
-  // have a higher term than the new state file.
+  // Delete the copy of the old state file, so that it can never be taken for the newer of the two. Failed campaigns
+  // before the rejoin may have given it a higher term than the new state file has.
   await removeFile(fs, `${files.directory}/${STATE_COPY_FILE}`, "noData");
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
@@ -211,9 +212,8 @@ async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogS
       (each) => each !== donor && snapshotIndexOfMember(each) === snapshotIndexOfMember(donor),
     );
     const copies = (await Promise.all(alike.map(readSnapshotOfMember))).filter((copy) => copy !== null);
-    // If the donor is `localMember`, `rebuildFrom` assumes that its snapshot and segments are already on this disk. A
-    // repaired snapshot is not, so pass a clone of the donor. The clone is a different object, and is therefore treated
-    // as a peer.
+    // The repaired snapshot exists only in memory. But if `donor === localMember`, `rebuildFrom` assumes that the
+    // snapshot and its segments are already on this disk. Passing a clone makes that comparison false.
     for (const mended of snapshotRepairCandidates(bytes, copies))
       if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
   }
@@ -256,7 +256,8 @@ async function rebuildFrom(
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
   if (donor !== localMember) await beginSetAside(fs, paths, state);
   await replaceFile(fs, paths.stateFile, encodeStateFile(state));
-  // Rewrite the end mark, because the snapshot may have replaced the entry that the mark records as the log's last.
+  // Rewrite the end mark. It still names the old log's last entry, which is gone if that log conflicted with the
+  // snapshot.
   await (await EndMark.open(fs, paths.directory, identity.clusterId, entries.at(-1) ?? position)).close();
   return true;
 }
@@ -276,8 +277,8 @@ function entriesAfter({ index, term }: LogPosition, suffix: LogSuffix): readonly
 }
 
 /**
- * Fetches the missing or damaged segment files of a checkpoint. Resolves to all its segment numbers, or to null if no
- * member can supply one of the files.
+ * Fetches the missing or damaged segment files of a checkpoint. Resolves to the local file number of every segment in
+ * the checkpoint, fetched or not. Resolves to null if no member can supply one of the files.
  */
 async function fetchNeededSegments(
   rebuild: RebuildContext,
@@ -308,8 +309,8 @@ async function fetchNeededSegments(
       for (const part of number < firstNew ? damaged : SEGMENT_PARTS) {
         const readers = rebuild.sourceMembers.map((each) => () => readSegmentFile(each, at, info, part));
         const bytes = await findOrMergeIntactCopy(info[part], readers);
-        // No intact copy exists. A damaged local values file can still be kept, because the running member repairs
-        // values one by one. A damaged file is never taken from a peer.
+        // If no member has an intact copy of a values file, this member may keep its own damaged one. Once it runs, it
+        // repairs the values one by one. A damaged file is never taken from a peer.
         if (bytes === null && donor === localMember && part === "values" && rebuild.allowsDamagedValues)
           continue;
         if (bytes === null) return null;
@@ -341,7 +342,7 @@ async function readSegmentFile(
     : readFileAsFarAsPossible(readChunk, segmentFileName(number, part), info[part].size);
 }
 
-/** Writes the entries to one new log file. Resolves to the file names for the state file. */
+/** Writes the entries to a new log file. Resolves to the state file's `log` list: one name, or none if there are no entries. */
 async function writeLog(
   rebuild: RebuildContext,
   { index, term }: LogPosition,
@@ -350,8 +351,9 @@ async function writeLog(
   if (entries.length === 0) return [];
   const firstIndex: LogIndex = index + 1;
   const records = new LogRecordEncoder();
-  // The whole file is synced before it is used. `wereEarlierRecordsSynced` keeps recovery from mistaking later damage for a torn
-  // write.
+  // This file is synced as a whole before it is used, so it cannot contain a torn write. Setting
+  // `wereEarlierRecordsSynced` on every record tells recovery that a bad record before it is damage, and must not be
+  // cut off.
   for (const entry of entries) records.add({ entry, wereEarlierRecordsSynced: true });
   const header = encodeLogFileHeader(rebuild.localMember.stateFileContent.identity, firstIndex, term);
   await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));

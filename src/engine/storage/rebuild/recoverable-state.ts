@@ -46,7 +46,7 @@ export interface RecoverableState {
   readonly snapshotPosition: LogPosition | null;
 }
 
-/** The first line of a log file, a snapshot or the commit hint. */
+/** The first line of a log file, a snapshot, or the file that stores the commit index (COMMIT_HINT_FILE). */
 interface PartialFileHeader {
   readonly clusterId?: string;
   readonly serverId?: MemberId;
@@ -150,8 +150,8 @@ function logFilesFromIndex(index: LogIndex, names: readonly string[]): readonly 
 }
 
 /**
- * Returns the index at which the log ended before the damage. Returns null if that is unknown, because the log may have
- * had entries after the last readable one.
+ * Returns the index at which the log ended before the damage. Returns null if an unknown number of entries may have
+ * followed the last readable one.
  */
 export function lastIndexBeforeDamage({
   state,
@@ -202,8 +202,8 @@ async function newestSnapshot(
 }
 
 /**
- * Returns whether the log or snapshot files show that the state file is an old version. Its term and vote may then be
- * outdated.
+ * Returns whether the log or snapshot files show that the member once wrote a newer state file than this one. If so,
+ * this one's term and vote cannot be trusted.
  */
 function isStateFileOutdated(
   { hardState: { currentTerm }, snapshot, log }: StateFileContent,

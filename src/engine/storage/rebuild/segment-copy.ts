@@ -58,7 +58,10 @@ function belongsToPrecedingRange(
   return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));
 }
 
-/** Fills the zero bytes of `base` from `other`, which repairs any number of lost blocks. Returns null if the checksum fails. */
+/**
+ * A lost disk block reads as zeros. Replacing every zero byte of `base` with the byte from `other` repairs all those
+ * blocks at once. Returns null if the result fails the checksum.
+ */
 function repairZeroedBytes(base: Buffer, other: Buffer, sum: SizeAndChecksum): Buffer | null {
   const filled = Buffer.from(base);
   for (let at = 0; at < other.length; at++) if (base[at] === 0) filled[at] = other[at] ?? 0;

@@ -89,8 +89,9 @@ export async function setAside(fs: FileSystem, files: ServerPaths, names: readon
 }
 
 /**
- * Sets aside garbage-collected files, and marks their directory as holding only such files. They are redundant if the
- * checkpoint is intact.
+ * Sets aside the files of garbage-collected segments. Their live values were moved to other segments, but a moved value
+ * may be damaged. A marker file records that the directory can be deleted once the current checkpoint has been
+ * verified.
  */
 export async function setAsideGarbageCollectedFiles(
   fs: FileSystem,

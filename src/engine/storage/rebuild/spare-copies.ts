@@ -1,7 +1,7 @@
 /**
  * Finds intact copies of damaged values in a member's log and in its set-aside files (rule G12). The search needs no
- * state file and no checkpoint, because key, length and checksum identify a value. anchor-search.ts handles values
- * files whose keys file is damaged.
+ * state file and no checkpoint, because key, length and checksum identify a value. If a segment's keys file is damaged,
+ * anchor-search.ts locates its values.
  */
 import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
@@ -36,8 +36,8 @@ export class IntactValueFinder {
   readonly #foundCopies = new Map<string, Uint8Array>();
   #idsOfValuesNotFound = new Set<string>();
   /**
-   * For each values file, the anchors (neighbours of a wanted value) that were searched for in vain. A repeated search
-   * skips them.
+   * A lost value can be located through its neighbours (anchor-search.ts). These are the neighbours that each values
+   * file was already scanned for in vain. A repeated search skips them.
    */
   readonly #neighboursNotFoundByFile = new Map<string, Set<string>>();
   readonly #queuedLookups = new Map<string, ValueIdentity>();
@@ -74,8 +74,8 @@ export class IntactValueFinder {
   }
 
   /**
-   * Forgets which values were not found, so that they are searched for again. A newly received snapshot brings keys
-   * files that may help to locate them.
+   * Forgets which values were not found, so that they are searched for again. That is worthwhile after a snapshot has
+   * arrived, because its segments' keys files may help to locate the values.
    */
   clearCachedMisses(): void {
     this.#idsOfValuesNotFound = new Set();
@@ -142,8 +142,8 @@ export class IntactValueFinder {
         }
       }
     }
-    // Pair each remaining values file with keys files of the same name from other directories. A values file that an
-    // operator has restored on its own is set aside without its keys file.
+    // A segment's two files can end up in different directories: if an operator puts back only the values file, only
+    // that file is set aside. So try each remaining values file with every keys file that has the matching name.
     for (const path of unindexed)
       for (const keys of keysFiles.filter(({ name }) => name === keysFileNameFor(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);
@@ -151,7 +151,10 @@ export class IntactValueFinder {
     return hasReadAll;
   }
 
-  /** Searches one segment. Resolves to whether the lengths in its keys file add up to the size of its values file. */
+  /**
+   * Searches one segment through its keys file. Resolves to false if the search may have missed values, because the
+   * lengths in the keys file do not add up to the size of the values file.
+   */
   async #searchSegment(keys: KeysFile, valuesPath: string, wanted: WantedValues): Promise<boolean> {
     const file = await this.#fs.openRead(valuesPath);
     if (file === null) return true;
@@ -238,8 +241,8 @@ function keysFileNameFor(valuesPath: string): string {
 }
 
 /**
- * Returns the string under which a value is looked up in a map. It omits the value's key, so that a record with a
- * damaged key still matches. It includes the revision, because many equal values may share one checksum.
+ * Identifies a value without its etcd key, so that a record whose key is damaged still matches. The checksum alone
+ * would match too many records, because many keys may hold the same value.
  */
 function revisionAndChecksumKey({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;

@@ -64,7 +64,7 @@ export interface ForceNewClusterOptions {
   readonly revisionBump: number;
   /** The server's address in the new cluster. By default it keeps its former address. */
   readonly address?: string;
-  /** Called before any file is changed. It rejects to abort the operation. */
+  /** Called before any file is changed. If the promise rejects, the operation is aborted. */
   readonly checkBeforeChangingFiles: (former: FormerCluster) => Promise<void>;
 }
 

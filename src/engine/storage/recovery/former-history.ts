@@ -1,6 +1,6 @@
 /**
- * Compares lineages (rule K5) to find out whether unused files have writes that the running cluster lacks. Reads no
- * keys or values.
+ * Checks whether a member's former files, such as those that it has set aside, contain writes that the running cluster
+ * lacks. It compares only lineages (rule K5), and reads no keys or values.
  */
 import { nullIfRaftKvError } from "../../../base/errors.ts";
 import { MIN_VERSION_FOR_LINEAGE } from "../../kv/cluster-version.ts";
@@ -17,8 +17,9 @@ import { hasLeftoverSnapshotAheadOfLog } from "./surviving-files.ts";
 
 export interface LineageOfUnusedFiles {
   /**
-   * Whether the files may be discarded only if their lineage is shown to match the running cluster's. No such proof is
-   * needed if the files belong to the running cluster and are not marked as diverged. A majority of that cluster then
+   * If true, the files must be kept unless their lineage provably matches the running cluster's.
+   *
+   * It is false for files that belong to the running cluster and are not marked as diverged. A majority of that cluster
    * has every committed entry, unless its disks were rolled back.
    */
   readonly requiresLineageMatch: boolean;
@@ -33,7 +34,7 @@ export interface LineageOfUnusedFiles {
 
 /**
  * Reads the lineage of files that a member no longer uses. `clusterId` is the id of the running cluster. If it is null,
- * the result always has `requiresLineageMatch` set. Rejects with RaftKvError if the directory cannot be read.
+ * the files are treated like those of another cluster. Rejects with RaftKvError if the directory cannot be read.
  */
 export async function readLineageOfUnusedFiles(
   fs: FileSystem,
@@ -73,8 +74,8 @@ export async function readLineageOfUnusedFiles(
 }
 
 /**
- * Returns whether unused files may contain writes that the running cluster lacks. Such files stay until an operator
- * discards them.
+ * Returns whether a member's former files may contain writes that the running cluster lacks. If so, they stay until an
+ * operator discards them.
  */
 export function mayHaveWritesMissingFromCluster(
   { requiresLineageMatch, lastIndexToCompareWithCluster, lineageSamples }: LineageOfUnusedFiles,

@@ -17,13 +17,13 @@ import { readRequiredFile } from "./log-recovery.ts";
 
 export interface LatestReadableState {
   /**
-   * The state file's content, changed to list the chosen files. Later log files stay listed even if they are
-   * unreadable, so that loading the log reports the lost entries.
+   * The state file's content, changed to list the files that `chooseLatestReadableFiles` selected. Log files that start
+   * after the last readable entry stay listed, so that loading the log reports their entries as lost.
    */
   readonly stateFileContent: StateFileContent;
   /**
-   * The reason why the snapshot that the state file lists cannot be loaded, if that snapshot is newer than the chosen
-   * files. Otherwise null.
+   * Set if the state file names an unreadable snapshot that is newer than all readable data. It says why that snapshot
+   * cannot be loaded.
    */
   readonly snapshotDamage: string | null;
 }
@@ -34,8 +34,8 @@ interface StateFileAndLogEnd {
 }
 
 /**
- * Chooses the snapshot and log files that reach the latest entry. If nothing is readable, returns the files that the
- * state file lists, so that the caller gets an error when it reads them.
+ * Chooses, among the readable combinations of a snapshot and log files, the one that is most up to date. If none is
+ * readable, returns the state file's content unchanged, so that the caller gets an error when it loads the files.
  */
 export async function chooseLatestReadableFiles(
   fs: FileSystem,
@@ -77,8 +77,8 @@ function stateFilesNewestFirst(
     return [saved];
   const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
   const isLater = lead === 0 ? (copy.log.at(-1) ?? "") > (saved.log.at(-1) ?? "") : lead > 0;
-  // Prefer the state file's copy only if it is newer and has the same cluster id. After --force-new-cluster the ids may
-  // differ, and the copy is then tried second.
+  // Try the spare `copy` first only if it is newer than `saved` and belongs to the same cluster. After
+  // --force-new-cluster, one of the two may still have the former cluster's id.
   return isLater && copy.identity.clusterId === saved.identity.clusterId ? [copy, saved] : [saved, copy];
 }
 

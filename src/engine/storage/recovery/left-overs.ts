@@ -30,11 +30,11 @@ const MAX_HEADER_BYTES = 16 * 1024;
 
 export interface LeftoverFiles {
   readonly names: readonly string[];
-  /** Whether all acknowledged data in the leftover files is also in the files in use. If not, the leftovers are set aside. */
+  /** True if deleting the leftovers cannot lose acknowledged data. If false, they are set aside instead. */
   readonly areSafeToDelete: boolean;
   /**
-   * The files of garbage-collected segments. They are set aside, not deleted: they are redundant only if no value of
-   * the checkpoint is damaged, which takes too long to verify at startup.
+   * The files of garbage-collected segments. Their live values were moved to the checkpoint's segments, but may be
+   * damaged there. Startup has no time to verify every value, so these files are set aside, not deleted.
    */
   readonly collected?: readonly string[];
   /**
@@ -79,7 +79,8 @@ export async function findLeftoverFiles(
     if ((await (isOld ? reading.catch(nullIfUnreadable) : reading)) !== true) areCovered = false;
     else if (!isOld) await throwIfUnlistedFileExtendsLog(fs, files, state, name, lastPosition.index);
   }
-  // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index.
+  // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index. Its different cluster id
+  // is expected, so the check below skips it.
   const forcedIndex = Math.max(lastPosition.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
   for (const name of names.filter((each) => (snapshotIndexOf(each) ?? forcedIndex) !== forcedIndex))
     if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;
@@ -103,8 +104,8 @@ export function withOldLogFilesSetAside(leftOvers: LeftoverFiles): LeftoverFiles
 }
 
 /**
- * Returns a log message for each file that `clearLeftoverFiles` deletes or sets aside. Routine leftovers of a stop or crash
- * get none.
+ * Returns log messages about the files that `clearLeftoverFiles` deletes or sets aside, except for the routine
+ * leftovers of a stop or crash.
  */
 export function describeLeftoverFiles(
   { directory }: ServerPaths,

@@ -32,7 +32,7 @@ export interface LostLogTail {
   readonly description: string;
   /** The last entry that the member may have acknowledged; null if that is not known. */
   readonly lastAcknowledged: LogPosition | null;
-  /** Whether truncating the last log file after its last readable entry leaves a log that the member can start with. */
+  /** Whether the member could start if the last log file were cut off after its last readable entry. */
   readonly canBeTruncated: boolean;
 }
 
@@ -101,8 +101,8 @@ export async function recoverLog(
   const lack = isShort
     ? `. It is readable up to entry ${log.lastPosition.index}, but was synced up to entry ${synced.index}`
     : "";
-  // A synced position that is behind the log's last entry does not show what was acknowledged. An older release, which
-  // does not update that position, may have acknowledged the later entries.
+  // The end mark (`synced`) normally shows the last acknowledged entry. Do not trust it if the log goes beyond it: an
+  // older release, which does not update the mark, may have written and acknowledged the later entries.
   const acknowledged =
     synced?.coversAllAckedEntries === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
   const lostEnd: LostLogTail = {
@@ -213,8 +213,8 @@ function joinLogFiles(
 }
 
 /**
- * Returns null if the log has the snapshot's last entry. Returns a corruption error if the log ends before that entry.
- * For any other mismatch, the error is thrown instead.
+ * Returns null if the log has the snapshot's last entry. If the log ends before that entry, returns a corruption error
+ * without throwing it, so that the caller can treat it as a lost tail. Throws for any other mismatch.
  */
 function checkLogReachesSnapshot(
   path: string,

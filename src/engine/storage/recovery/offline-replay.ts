@@ -10,8 +10,11 @@ import type { IntactValueFinder } from "../rebuild/spare-copies.ts";
 
 /**
  * Applies the next entry as a running member would, but never waits for a peer to repair a value. Normally resolves to
- * null. If a transaction compares a lost value with less-than or greater-than, it is skipped, and the result is a
- * message that says so. Rejects with DamagedValueError if a file that may have the value cannot be read.
+ * null.
+ *
+ * A less-than or greater-than comparison cannot be evaluated if its value is lost. The whole transaction is then
+ * skipped, and the result is a message that says so. Rejects with DamagedValueError if a file that may have the value
+ * cannot be read.
  */
 export async function applyOffline(
   machine: KvStateMachine,

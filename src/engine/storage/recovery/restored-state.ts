@@ -55,9 +55,11 @@ export function restoredInitialState(
 }
 
 /**
- * Derives the new cluster's key for signing auth tokens, which is the same at all members. The old key must not be
- * reused: a token identifies a password by its revision, and revisions repeat after a restore, so an old token could
- * match a different password.
+ * Derives the new cluster's key for signing auth tokens, which is the same at all members.
+ *
+ * A token contains the auth revision at which its user's password was set. After a restore, revisions repeat, so a
+ * different password may get the same revision. With the old signing key, an old token would be valid for that
+ * password.
  */
 export function withDerivedTokenKey(auth: AuthState, clusterId: string): AuthState {
   if (auth.tokenKey === null || auth.tokenKey === DUMMY_TOKEN_SIGNING_KEY) return auth;

@@ -121,7 +121,10 @@ export async function loadServerFilesExceptSegments(
   return { stateFileContent: state, snapshot, log, leftOvers, descriptionsOfRepairs: repairs };
 }
 
-/** Returns the latest membership: from the log, or else the snapshot, or else the identity. */
+/**
+ * Returns the latest membership: from the log, or else from the snapshot, or else the members that the server was
+ * created with.
+ */
 export function latestConfiguration({
   identity,
   snapshot,

@@ -91,8 +91,8 @@ export async function readStoppedServer(
 }
 
 /**
- * Returns the facts by which the best surviving member is chosen after a loss of quorum. A damaged segment counts as
- * one damaged value.
+ * Returns the facts by which the best surviving member is chosen after a loss of quorum. `damagedValues` is only an
+ * estimate here: it counts the damaged segments, not the values in them.
  */
 export function survivorRankCriteriaOf({
   lastPosition,
@@ -115,8 +115,9 @@ export interface LogReplayResult {
 }
 
 /**
- * Applies all log entries to the snapshot's state, in place, and returns the result. `spill` may write new values to
- * disk. Rejects with the errors of `applyOffline`, or with RaftKvError if this program is too old for an entry.
+ * Applies all log entries to the snapshot's state, in place, and returns the result. `spill` is called whenever new
+ * values are ready to be written, so that the caller can move them from memory to disk. Rejects with the errors of
+ * `applyOffline`, or with RaftKvError if this program is too old for an entry.
  */
 export async function applyWholeLog(
   fs: FileSystem,

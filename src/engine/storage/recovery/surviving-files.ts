@@ -2,9 +2,9 @@
  * Reads the files of a stopped server, even if its state file is damaged or outdated, or the directory was copied while
  * the server was writing.
  *
- * The result may lack the server's latest vote. That is safe because it is used for a new cluster or a backup, and
- * neither needs the vote. This module writes nothing, so the server cannot restart with that vote forgotten, and vote
- * twice.
+ * The result may lack the server's latest vote, so a server that restarted from it could vote twice in a term. This
+ * module therefore never writes the result back. It is used only for a new cluster or a backup, and neither needs the
+ * vote.
  */
 import {
   raftKvErrorOrRethrow,
@@ -40,8 +40,8 @@ export interface SurvivingFiles extends LoadedServerFiles {
 }
 
 /**
- * Reads the most complete set of files, and accepts a log that has lost its end. If no set is consistent, rejects like
- * `loadServerFiles`.
+ * A directory may hold several usable combinations of a snapshot and log files. Reads the most complete one, even if
+ * its log has lost its end. If none is consistent, rejects with the same errors as `loadServerFiles`.
  */
 export async function readSurvivingFiles(
   fs: FileSystem,
@@ -169,7 +169,7 @@ export function hasLeftoverSnapshotAheadOfLog(content: ContentWithoutSegments): 
   );
 }
 
-/** Returns the later of the log's end and the snapshot, because a damaged log may end before its snapshot. */
+/** Returns the position of the log's last entry, or the snapshot's position if a damaged log ends before it. */
 function lastPosition({ snapshot, log }: ContentWithoutSegments): LogPosition {
   const base = snapshot?.info.position ?? LOG_ORIGIN;
   return isLessUpToDate(log.lastPosition, base) ? base : log.lastPosition;

@@ -37,7 +37,7 @@ export function rankSurvivors<T extends SurvivorRankCriteria>(members: readonly 
   });
 }
 
-/** Extracts the fields that `rankSurvivors` compares from a running member's status. */
+/** Converts a running member's status to the input of `rankSurvivors`. */
 export function rankCriteriaFromStatus(status: {
   readonly lastLogIndex: number;
   readonly lastLogTerm?: number | undefined;

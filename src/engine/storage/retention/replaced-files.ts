@@ -64,9 +64,9 @@ export class ReplacedFiles {
    * Starts tracking the old log files found at startup, so that they stay available after a restart. Resolves to their
    * names.
    *
-   * The files are accepted only if the newest one contains `base`, the entry just before the current log. That proves
-   * that they belong to this log (Log Matching, Raft §5.3). A crash during a snapshot's installation can leave other
-   * log files, whose entries may never have been committed.
+   * A crash during a snapshot's installation can leave files of a discarded log, whose entries may never have been
+   * committed. So the files are accepted only if the newest one contains `base`, the entry just before the current log.
+   * That proves that they belong to the current log (Log Matching, Raft §5.3).
    */
   async trackOldLogFilesAtStartup(
     replaced: readonly string[],
@@ -99,8 +99,8 @@ export class ReplacedFiles {
         this.#makeOldLogFileInfo(name, terms.lastIndex, entriesEndOffset, nowMs),
       ),
     );
-    // Delete empty log files at once. A log file is named after its first index, so the next one would get the same
-    // name.
+    // Delete empty log files at once. A log file is named after its first index, so an empty file has the name that the
+    // next new log file needs.
     for (const { name, entryOffsets } of logFiles)
       if (entryOffsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
   }
@@ -113,8 +113,8 @@ export class ReplacedFiles {
   }
 
   /**
-   * Deletes the replaced files that the retention policy no longer keeps. A file that cannot be deleted is left
-   * to the next start.
+   * Deletes the replaced files that the retention policy no longer keeps. A failed deletion is not retried until the
+   * member restarts.
    */
   deleteUnneeded(): Promise<void> {
     const unheld = this.#takeDeletableFiles(this.#files);

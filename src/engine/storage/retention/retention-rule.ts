@@ -22,8 +22,8 @@ export interface ReplacedFile {
 /** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface RetentionRequest {
   /**
-   * The consumer's name, for the warning that files which it needs were deleted. Use null to suppress the warning if
-   * the consumer may not exist, such as an rsync that might be copying the directory.
+   * If files are deleted while the consumer still needs them, a warning with this name is logged. Null suppresses the
+   * warning. Use null if the files are kept only as a precaution, for example in case rsync is copying the directory.
    */
   readonly consumerName: string | null;
   readonly fileKinds: readonly ReplacedFile["kind"][];
@@ -41,7 +41,7 @@ export interface RetentionDecision {
   readonly unmetRequests: readonly RetentionRequest[];
 }
 
-/** Decides which replaced files to delete. `files` must be ordered oldest first. */
+/** `files` are the files that newer checkpoints have made obsolete, and must be ordered oldest first. */
 export function chooseFilesToDelete(
   files: readonly ReplacedFile[],
   holds: readonly RetentionRequest[],
