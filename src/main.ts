@@ -97,8 +97,8 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
 }
 
 /**
- * Re-executes this process with the same pid and flags, so that a restart needs no supervisor. Returns only if it does
- * not restart.
+ * Re-executes this process with the same pid and flags, so that a restart needs no supervisor. On success, this
+ * function never returns. It returns if `signal` is aborted or `execve` is unavailable.
  */
 async function restartProcess(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
   log.error(error.messageToLogBeforeRestart, { why: error.message });

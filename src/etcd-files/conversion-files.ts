@@ -3,16 +3,16 @@
  *
  *   1. Write the marker file "converting".
  *   2. Create RaftKV's files.
- *   3. Rename etcd's directory "member" to "member.before-raftkv".
- *   4. Rename the marker to "member". Only then does the server start.
+ *   3. Rename etcd's directory "member/" to "member.before-raftkv/".
+ *   4. Rename the marker to "member", so that a plain file takes the directory's place.
  *
- * etcd exits if "member" is a plain file. Without that file, an etcd started here by mistake would serve an empty
- * store. The running server later replaces the file with a placeholder database (member-directory.ts).
+ * The server starts only after step 4. If etcd is started here by mistake, the plain file makes it exit instead of
+ * serving an empty store. The running server later replaces the file with a placeholder database (member-directory.ts).
  *
  * Recovery at startup, by what the directory contains:
- *   the marker and "member"                  RaftKV has never run, and etcd may have: erase RaftKV's files, start over
- *   the marker without "member"              finish step 4
- *   RaftKV's files and "member", no marker   refuse: each may have writes that the other lacks
+ *   the marker and "member/"                  erase RaftKV's unused files and start over: etcd may have run again
+ *   the marker without "member/"              finish step 4
+ *   RaftKV's files and "member/", no marker   refuse: each may have writes that the other lacks
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -37,7 +37,8 @@ ${SET_ASIDE_DIRECTORY} has etcd's files as they were before the conversion, with
 export async function needsConversion(fs: FileSystem, directory: string): Promise<boolean> {
   const isMarked = fs.exists(`${directory}/${CONVERSION_MARKER_FILE}`);
   if (!(await hasEtcdFiles(fs, directory))) {
-    // Sync first: the previous process may have crashed between a rename and its directory sync.
+    // The previous process may have crashed after it renamed etcd's directory (step 3), but before it synced. Make that
+    // rename durable before step 4.
     if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
     return false;
   }
@@ -59,8 +60,8 @@ export async function replaceEtcdFiles(
   create: () => Promise<void>,
 ): Promise<string> {
   const { path } = etcd;
-  // Check again before erasing RaftKV's files, because another process may have converted the directory and started a
-  // server meanwhile.
+  // The code below erases any RaftKV files as leftovers of an interrupted conversion. Check again that this is safe:
+  // another process may have finished the conversion and started a server meanwhile.
   if (!(await needsConversion(fs, path)))
     throw new RaftKvError("failedPrecondition", `${path} is converted already`);
   const names = (await fs.listDirectory(path)) ?? [];

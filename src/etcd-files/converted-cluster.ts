@@ -34,7 +34,7 @@ export interface ConvertedCluster {
   /** Describes the etcd data that was converted: its revision, state hash, cluster id and member addresses. */
   readonly sourceDescription: string;
   readonly identity: ServerIdentity;
-  /** The imported state. Its password hashes come from this member's database, and may differ on other members. */
+  /** The imported state. Its password hashes may differ between members, because in etcd 3.4 each member chose its own salts. */
   readonly state: KvState;
 }
 
@@ -60,9 +60,9 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
     throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
   }
-  // An etcd voter without a name is assumed never to have started, so it becomes a non-voter until it has caught up.
-  // That is safe while the unnamed voters are not a majority, because every committed write is then on a named voter.
-  // If they are a majority, they stay voters.
+  // An etcd member gets its name when it first starts. A voter without a name is therefore assumed to have no data, and
+  // becomes a non-voter until it has caught up. This loses no committed write, provided that every majority includes a
+  // named voter. If the unnamed voters alone form a majority, they stay voters.
   const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>

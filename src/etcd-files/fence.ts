@@ -29,9 +29,11 @@ export function readMemberIdsOfCorruptionAlarms(bolt: BoltReader): readonly HexM
 /**
  * Returns the WAL changes after `appliedIndex` that the database may lack.
  *
- * A fence (a write-blocking alarm) shortens that list: etcd has applied the changes before the fence, and rejected the
- * writes after it. If the WAL no longer has the entry that raised a fence, all changes after `appliedIndex` are
- * returned.
+ * `fences` are the write-blocking alarms found in the database. A fence shortens the result in two ways. etcd applies
+ * entries in order, so a database that has the fence also has all earlier changes. And etcd has rejected the writes
+ * that follow the fence.
+ *
+ * If the WAL no longer has the entry that raised a fence, all changes after `appliedIndex` are returned.
  */
 export function possiblyUnappliedChanges(
   changes: WalChanges,
@@ -43,13 +45,17 @@ export function possiblyUnappliedChanges(
   // If the database contains a fence alarm, etcd has applied every entry before the one that raised it. That holds even
   // if `appliedIndex` is lower, because etcd 3.4 does not advance its consistent index for every entry.
   const reachedIndex = Math.max(appliedIndex, ...raisedAt);
-  // Keep membership changes even if the database has them, because membership is rebuilt from the WAL.
+  // Also keep the membership changes between `appliedIndex` and the fence. The database has them, but the membership is
+  // rebuilt from the WAL.
   return withoutFencedWrites(changes, fences).filter(
     ({ kind, index }) => index > (kind === "member" ? appliedIndex : reachedIndex),
   );
 }
 
-/** Returns the index of the earliest WAL entry that can have raised the stored fence alarm, or null if the WAL lacks it. */
+/**
+ * Returns the index of the WAL entry that raised `fence`, an alarm found in the database. If several entries are
+ * candidates, returns the earliest. Returns null if the WAL lacks the entry.
+ */
 function fenceActivationIndex(
   changes: WalChanges,
   appliedIndex: number,
@@ -65,9 +71,10 @@ function fenceActivationIndex(
 /**
  * Removes the changes that etcd rejected because of a fence (a write-blocking CORRUPT alarm).
  *
- * A fence can be in etcd's alarm list without being enforced. Up to 3.5, etcd enforces only the alarm type that was
- * raised last, so a later NOSPACE alarm disables a fence. Clearing any alarm also disables the fence. Raising a second
- * alarm of the same type changes nothing.
+ * A fence can be in etcd's alarm list without blocking writes. Up to 3.5, etcd enforces one alarm type at a time:
+ * - Raising the first alarm of a type makes etcd enforce only that type. So a later NOSPACE alarm disables a fence.
+ * - Raising a further alarm of an already listed type changes nothing.
+ * - Clearing any alarm ends the enforcement, even if the fence stays listed.
  */
 function withoutFencedWrites(changes: WalChanges, fences: readonly HexMemberOrClusterId[]): WalChanges {
   const listedByType = new Map<number, Set<HexMemberOrClusterId>>();

@@ -40,7 +40,10 @@ export interface KeyImportCallbacks {
   readonly onValueBytesCopied: (bytes: number) => void;
 }
 
-/** Imports all key versions into a store that holds only leases, and finishes any pending compaction. Throws RaftKvError. */
+/**
+ * Imports all key versions, and finishes any pending compaction. `store` must already contain the leases, but no keys.
+ * Throws RaftKvError.
+ */
 export function importKeys(bolt: BoltReader, store: RevisionStore, progress: KeyImportCallbacks): void {
   const compacted = compactedRevisionIn(bolt);
   const segmentBytes = Math.min(

@@ -54,8 +54,9 @@ export function isMemberIdInDatabase(bolt: BoltReader, id: HexMemberOrClusterId)
 }
 
 /**
- * Returns the name and URLs of a member that the Raft snapshot lists. After a restore, the snapshot lacks the name. It
- * is then read from the database or, for etcd 3.4, from the WAL.
+ * Returns the name and URLs of a member that etcd's Raft snapshot (the .snap file) lists. A .snap file that was written
+ * by `etcdutl snapshot restore` has no member names. In that case the name is read from the database or, for etcd 3.4,
+ * from the WAL.
  */
 function findMemberNameAndUrls(
   bolt: BoltReader,

@@ -1,4 +1,7 @@
-/** Reads a snapshot of etcd, or the database of a stopped member (schema.ts), as the state of a RaftKV server. */
+/**
+ * Converts etcd's database into the state of a RaftKV server. The database comes from an etcd snapshot or from a
+ * stopped etcd member. schema.ts describes its layout.
+ */
 import { createHash } from "node:crypto";
 import { crc32 } from "node:zlib";
 import { integerTag, type MessageCursor } from "../base/protobuf/message-cursor.ts";
@@ -68,7 +71,8 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
   importKeys(bolt, store, {
     onSegmentIndexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
     onValueBytesCopied: (bytes) => {
-      // The progress wraps around, because the segments are copied once for each restored server.
+      // A restore may create several servers, and copies all segments for each. The progress restarts at 0 for each
+      // server.
       copiedBytes = (copiedBytes + bytes) % store.segments.totalBytes;
       progress("copying", copiedBytes, store.segments.totalBytes);
     },
@@ -80,8 +84,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
     auth,
     clusterInfo: new ClusterInfo(new Map(), [], MIN_VERSION_FOR_SEGMENTS),
   };
-  // The snapshot sections of the state include the checksums of all segments, so a checksum over the sections covers
-  // every key and value.
+  // This checksum covers every key and value indirectly, because the sections contain the checksum of each segment.
   let checksum = 0;
   for (const section of encodeStateSections(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;

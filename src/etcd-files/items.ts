@@ -1,4 +1,4 @@
-/** Decodes the values in etcd's files. Functions that take a BoltReader also throw the reader's errors. */
+/** Decodes the values in etcd's files. Errors from a BoltReader are passed on to the caller. */
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import type { Revision } from "../engine/kv/key-version.ts";

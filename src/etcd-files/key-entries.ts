@@ -66,8 +66,8 @@ class BoltEntryForPut implements KeyEntry {
   readonly #subRevision: number;
 
   /**
-   * `view` must point at the version for this entry. Its fields are copied, because all entries share and move the same
-   * cursor.
+   * `view` must point at this entry's key version. All entries share `view` and move it to other versions, so the
+   * constructor copies the fields that it needs.
    */
   constructor(view: VersionView, sub: number) {
     this.valueByteLength = encodedKeyValueSize(view);

@@ -1,4 +1,7 @@
-/** Computes etcd's HashKV: the CRC-32C of the bucket "key", as it would appear in a snapshot of this store. */
+/**
+ * Computes etcd's HashKV for a RaftKV store. etcd defines it as a CRC-32C over the bbolt bucket named "key", so the
+ * store's key versions are encoded as they would be in that bucket.
+ */
 import { crc32c, crc32cOverwritingInput } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
@@ -18,8 +21,9 @@ const MAX_BUFFER_BYTES = 512 * 1024;
  * Computes HashKV for the key versions up to `revision`, which must still be readable when the generator starts. Throws
  * RaftKvError if a value is corrupt.
  *
- * As in etcd, a version at or below the compacted revision is hashed only if it is still live at `revision`. If no key
- * is live at `revision`, all such versions except tombstones are hashed.
+ * Some versions at or below the compacted revision survive compaction. As in etcd, a surviving version is skipped if
+ * its key was overwritten or deleted by `revision`. etcd has one exception, which is copied here: if no key at all
+ * exists at `revision`, all surviving versions except tombstones are hashed.
  */
 export function* computeEtcdHashKv(
   machine: StateReader,
@@ -29,8 +33,8 @@ export function* computeEtcdHashKv(
   const { store } = machine;
   const frozen = machine.openFrozenViewOfStore();
   try {
-    // Freeze the store at once, but leave the hashing to later steps. The caller may run this first step in the middle
-    // of applying a compaction.
+    // The first step only freezes the store. The caller may run it while applying a compaction, and hashing here would
+    // delay that entry.
     yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countKeysAt(FULL_KEY_RANGE, revision, pace)) > 0;

@@ -3,19 +3,22 @@
  * RaftKV's files lie outside that directory, so RaftKV keeps a placeholder in it. At startup, RaftKV moves its own
  * files to match what happened to the placeholder.
  *
- *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty store
+ *   member/snap/db           the placeholder: text with a random id. etcd exits on it, and so serves no empty store
  *   raftkv-id                the same id, written after the placeholder, and empty until then
  *   raftkv-set-aside-<id>/   the data files whose placeholder was removed
  *
- * Actions at startup, by what the directory contains:
- *   raftkv-id, but no placeholder         set the data files aside, which leaves the directory empty or with etcd's files
- *   the placeholder of files set aside    set the current files aside, and restore the files with the placeholder's id
- *   the placeholder of unknown files      refuse: "member" was copied here without the data files
- *   neither                               nothing: cluster version 1 has no placeholder, as release 0.1 refuses "member"
+ * What startup may find, and what it does:
+ * - raftkv-id has an id, but the placeholder is gone. Set the data files aside. Any files of etcd stay.
+ * - The placeholder's id matches a set-aside directory. Set the current files aside, and restore that directory's
+ *   files.
+ * - The placeholder's id matches no files. Refuse to start: "member" was copied here without the data files.
+ * - There is no id and no placeholder. Do nothing. This is normal at cluster version 1, because release 0.1 refuses to
+ *   start if "member" exists.
  *
  * Example: with id 42, after "mv member old" the next start moves the data to raftkv-set-aside-42/.
  *
- * raftkv-id is the last file to be set aside and the first to be restored, so the next start can finish an interrupted move.
+ * raftkv-id is the last file to be set aside and the first to be restored, so the next start can finish an interrupted
+ * move.
  */
 import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
@@ -43,7 +46,7 @@ id: `;
  */
 const MAX_PLACEHOLDER_DB_BYTES = 1024;
 
-/** The directories that data files were moved to and restored from. Each is null if there was no such move. */
+/** What `reconcileWithPlaceholderDb` has moved. A field is null if no files were set aside, or restored, respectively. */
 export interface LocationsOfMovedDataFiles {
   readonly directoryOfSetAsideFiles: string | null;
   readonly originOfRestoredFiles: string | null;
@@ -68,12 +71,12 @@ export async function markPlaceholderDbNeeded(fs: FileSystem, directory: string)
 }
 
 /**
- * Writes a placeholder file with `newId` at member/snap/db, the path of etcd's database, unless the data files already
- * have an id. The caller must hold the server's lock.
+ * Writes a placeholder with `newId` at member/snap/db, the path of etcd's database. Does nothing if the file
+ * "raftkv-id" already holds an id. The caller must hold the server's lock.
  *
- * Does not add the directory "member" to a data directory from RaftKV 0.1, because that release refuses to start if
- * "member" exists. After a downgrade, its error message would name "member" and hide the real problem, which is the
- * newer data format.
+ * A data directory that release 0.1 created gets no "member" directory. If an operator went back to 0.1, that release
+ * would refuse to start because "member" exists. Its message would hide the real obstacle, which is the newer data
+ * format.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
@@ -155,8 +158,8 @@ export async function reconcileWithPlaceholderDb(
 }
 
 /**
- * Throws if `former` holds older files of the member that is now in `directory`. Restoring them would lose the member's
- * later writes and votes.
+ * Throws if the set-aside files in `former` and the current files in `directory` belong to the same member of the same
+ * cluster. Restoring the older files would lose that member's later writes and votes.
  */
 async function throwIfRestoreRollsMemberBack(
   fs: FileSystem,
@@ -205,7 +208,7 @@ async function moveFilesDurably(
 ): Promise<void> {
   for (const name of names) {
     await renameOver(fs, `${from}/${name}`, `${to}/${name}`, "requested");
-    // Sync the target directory before the source directory, so that a crash cannot leave the file in neither.
+    // Sync the target first. If the source were synced first, a crash could lose the file from both directories.
     await fs.syncDirectory(to);
     await fs.syncDirectory(from);
   }
@@ -216,7 +219,10 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
   return (await fs.readFile(`${directory}/${ETCD_MEMBER_DIRECTORY}`).catch(() => null)) === null;
 }
 
-/** Resolves to the id that links the data files to their placeholder for etcd's database, or to null if they never had one. */
+/**
+ * Resolves to the id in the file "raftkv-id", which the placeholder should also contain. Resolves to null if that file
+ * is missing or empty.
+ */
 export async function readExpectedPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${EXPECTED_PLACEHOLDER_ID_FILE}`);
   return (
@@ -227,8 +233,8 @@ export async function readExpectedPlaceholderId(fs: FileSystem, directory: strin
 }
 
 /**
- * Resolves to the id in the placeholder for etcd's database. Resolves to null if the file is missing or too large to be
- * a placeholder, and to "" if it has no id.
+ * Reads the placeholder (member/snap/db), and resolves to the random id that links it to a set of data files. Resolves
+ * to null if the file is missing or too large to be a placeholder, and to "" if it has no id.
  */
 async function readPlaceholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const file = (await hasMemberDirectory(fs, directory))

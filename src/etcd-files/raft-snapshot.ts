@@ -1,9 +1,14 @@
 /**
- * Reads the last snapshot of etcd's Raft, member/snap/<term>-<index>.snap:
+ * Reads etcd's last Raft snapshot, member/snap/<term>-<index>.snap. The file consists of nested protobuf messages:
  *
- *   snappb.Snapshot: CRC-32C | raftpb.Snapshot: the store of the API v2 as JSON | ConfState: voters, learners
+ *   snappb.Snapshot
+ *     CRC-32C
+ *     raftpb.Snapshot
+ *       the store of etcd's v2 API, as JSON
+ *       ConfState: the voters and learners
  *
- * In that store, /0/members/<id> has raftAttributes and, once the member has started, attributes. Keys of clients are under /1.
+ * In the v2 store, /0/members/<id> holds "raftAttributes" and, once the member has started, "attributes". The keys that
+ * clients wrote through the v2 API are under /1.
  */
 import { parseJsonOrNull } from "../base/json-bytes.ts";
 import { crc32c } from "../base/crc/crc32c.ts";

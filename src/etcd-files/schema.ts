@@ -2,7 +2,7 @@
  * What etcd 3.4 to 3.7 keeps in its bbolt file. Numbers outside of protobuf messages are big-endian.
  *
  *   bucket           key                  value
- *   key              a revision           mvccpb.KeyValue; only its key in a deletion
+ *   key              a revision           mvccpb.KeyValue; a tombstone sets only the field `key`
  *   lease            id i64               leasepb.Lease: id, TTL, remaining TTL
  *   meta             see KEYS_IN_META_BUCKET
  *   auth             see KEYS_IN_AUTH_BUCKET
@@ -13,8 +13,8 @@
  *   cluster          see KEYS_IN_CLUSTER_BUCKET
  *   alarm            AlarmMember          nothing
  *
- * A revision is: main i64 | "_" | number of the change in its transaction i64 | "t" in a deletion. A snapshot is such a file,
- * followed by its SHA-256.
+ * A revision is encoded as the main revision (i64), "_", and the position of the change in its transaction (i64). For a
+ * tombstone, "t" is appended. An etcd snapshot is the bbolt file followed by its SHA-256.
  */
 
 export const BUCKETS = {

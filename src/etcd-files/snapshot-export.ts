@@ -1,7 +1,9 @@
 /**
- * Writes a RaftKV state as an etcd snapshot (schema.ts). The file has no storage version and no cluster version, which
- * is valid for etcd 3.5. Older etcd releases therefore accept it, and newer ones upgrade it. The file has no alarms. It
- * also has no members, because every restore replaces the membership.
+ * Writes a RaftKV state as an etcd snapshot (schema.ts). The file omits:
+ * - The storage version and the cluster version. etcd 3.5 and older accept a file without them, and newer releases
+ *   upgrade it.
+ * - The members, because every restore replaces the membership.
+ * - The alarms.
  */
 import { createHash } from "node:crypto";
 import { requireDefined } from "../base/assert.ts";
@@ -27,9 +29,11 @@ import { KEYS_IN_AUTH_BUCKET, BUCKETS, KEYS_IN_META_BUCKET, REVISION_KEY_BYTES }
 const ENTRIES_PER_YIELD = 1024;
 
 /**
- * Yields the chunks of an etcd snapshot file, and then its SHA-256, which `remainingFileBytes` does not count. A yielded
- * null lets the caller return to the event loop. `state.store` must be a frozen view that includes the history. Throws
- * RaftKvError if a value is damaged.
+ * Yields the chunks of an etcd snapshot file, and then one more chunk with the file's SHA-256.
+ * `FileChunk.remainingFileBytes` does not count that last chunk. A yielded null lets the caller return to the event
+ * loop.
+ *
+ * `state.store` must be a frozen view that includes the history. Throws RaftKvError if a value is damaged.
  */
 export function* streamEtcdSnapshot(
   header: SnapshotHeader,

@@ -2,7 +2,10 @@
  * Reads etcd's WAL. Its files are named <sequence>-<first index>.wal, in hexadecimal. Each file is a series of frames,
  * which ends at a length of 0. A frame is:
  *
- *   length u56, little-endian | 0x80 + the bytes of padding, or 0 | walpb.Record: type, checksum, data | padding
+ *   7 bytes   the length of the record, little-endian
+ *   1 byte    0x80 + the number of padding bytes; 0 if there is no padding
+ *   record    walpb.Record: type, checksum, data
+ *   padding
  *
  * The checksum is a running CRC-32C over the data of all records. Each file begins with a record that repeats the
  * previous file's last checksum.
@@ -32,8 +35,8 @@ export interface EtcdLog {
   /** The highest log index that is known to be committed. */
   readonly commitIndex: number;
   /**
-   * The changes after the database's consistent index. Membership changes, published names and alarms are included at
-   * any index.
+   * All changes after the database's consistent index, plus three kinds of earlier changes: membership changes, alarms,
+   * and the entries in which a starting member announces its name and URLs.
    */
   readonly changes: readonly (WalChange & { readonly index: number })[];
   /** Whether a client has written a key through etcd's v2 API. Such keys are not stored in the bbolt database. */

@@ -40,7 +40,10 @@ export interface RelayedCall {
   readonly sendUpstream: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
   /** Returns whether the call is read-only. Called only for large responses. */
   readonly isReadOnly: () => boolean;
-  /** Rewrites the request to resume at another member. null if the method cannot resume. */
+  /**
+   * If a member fails in the middle of a response, this function builds the request for the next member, which reads at
+   * the same revision. Null if the method cannot resume.
+   */
   readonly rewriteRequestToResume: ReadRevisionRewriter | null;
 }
 
@@ -67,8 +70,9 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         break;
       }
       const isLong = !isBuffered(answer.totalMessageBytes);
-      // When memory is short, a read's response is dropped and fetched again later. That is impossible for a write, so
-      // its response buffer is charged to the memory budget as part of the request.
+      // The reservation for the response may not be granted at once. A read can drop its response and fetch it again
+      // later, but a write must keep its response. So for a write, also count the stream's buffer as memory that the
+      // handler already holds.
       if (isLong)
         call.memory.reserveForProxiedResponse(
           LARGE_RESPONSE_WINDOW_BYTES,
@@ -123,7 +127,8 @@ async function streamResponseToClient(
       shouldBuffer: () => false,
       usesDedicatedConnection: true,
     }).catch((error: unknown) => {
-      // Hide errors such as "compacted": the frontend chose this revision, not the client.
+      // The resent request asks for the revision of the interrupted response. The frontend added that revision, so hide
+      // errors such as "compacted" from the client.
       throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST_ERROR : error;
     });
     if (next instanceof Uint8Array) throw ANSWER_LOST_ERROR;

@@ -1,4 +1,7 @@
-/** Tracks calls that a member's rate limit is delaying. They release their reserved memory, so that other calls can proceed. */
+/**
+ * A member delays a call when its client exceeds a rate limit. The frontend tracks these calls here, and releases their
+ * memory reservations so that other calls can proceed.
+ */
 import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "../api/limits/delay-notice.ts";
 import type { ReplyFromFrontend } from "../leader-proxy/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
@@ -18,8 +21,9 @@ export class DelayedCalls {
   #totalRequestBytes = 0;
 
   /**
-   * Each delayed call occupies one of the frontend's slots for in-flight calls. Once the delayed calls reach `maxCalls`
-   * or `maxBytes`, the frontend therefore asks members to reject calls instead of delaying them.
+   * While a member's rate limit delays a call, the call still occupies one of the frontend's slots for in-flight calls.
+   * `maxCalls` and `maxBytes` limit the number and total size of these calls. At either limit, the frontend asks
+   * members to reject calls instead of delaying them.
    */
   constructor(maxCalls: number, maxBytes: number) {
     this.#maxCalls = maxCalls;
@@ -38,8 +42,9 @@ export class DelayedCalls {
     this.#requestBytesByCall.set(caller, bytes);
     this.#totalRequestBytes += bytes;
 
-    // Stop releasing memory once the delayed calls are far beyond the limits, so that memory use stays bounded. That
-    // can happen because members of release 0.3 ignore TOO_MANY_DELAYED_CALLS_HEADER and keep delaying calls.
+    // Releasing a call's reservation lets another call in, although the delayed request is still in memory. Far beyond
+    // the limits, keep the reservation, so that memory use stays bounded. This case arises with members of release 0.3,
+    // which ignore TOO_MANY_DELAYED_CALLS_HEADER.
     if (
       this.#requestBytesByCall.size > 1.5 * this.#maxCalls ||
       this.#totalRequestBytes > 1.5 * this.#maxBytes

@@ -196,7 +196,6 @@ function unservedCallError(
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");
   if (code !== "UNKNOWN_OUTCOME") return NOT_PROPOSED_ERROR;
-  // The write's outcome is unknown. Report that as a timeout only if the client sent retry ids, which make a retry
-  // safe.
+  // The write's outcome is unknown. A plain timeout invites a retry, which is safe only if the client sent retry ids.
   return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST_ERROR : etcdError("request timed out");
 }

@@ -203,7 +203,7 @@ async function findMostUpToDateMember(cluster: ClusterConnection): Promise<Membe
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }
 
-/** Ignores the gRPC error of a call whose client is gone. Any other error is a bug, and is rethrown. */
+/** Ignores any GrpcError. Use it where no client is left to receive the error. Any other error is a bug, and is rethrown. */
 export function ignoreGrpcError(error: unknown): void {
   if (!(error instanceof GrpcError)) throw error;
 }

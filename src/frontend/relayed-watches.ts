@@ -38,8 +38,8 @@ interface RelayedWatch {
  * Tracks how far each of a client's watches has got, so that another server can resume them without gaps or duplicates.
  * Does no I/O.
  *
- * Example: the leader fails after the client has received revision 41 and 2 of the 5 events of revision 42. The watch
- * is recreated at revision 42, and the first 2 events from the new leader are dropped.
+ * Example: revision 42 has five events, and the leader fails after the client has received two of them. The watch is
+ * recreated at revision 42, and the first two events from the new leader are dropped.
  */
 export class RelayedWatches implements ResumableStreamState {
   /**

@@ -63,14 +63,17 @@ export interface RouterLimits extends KeyValueSizeLimits {
 export interface RouterOptions {
   readonly currentCluster: CurrentCluster;
   readonly limits: RouterLimits;
-  /** The timeout of a call without a deadline. */
+  /** The timeout to use if the client has set no deadline. */
   readonly requestTimeoutMs: number;
 }
 
 /** The maximum number of in-flight calls. Further calls are rejected with OVERLOADED at once. */
 export const MAX_IN_FLIGHT_CALLS = 10_000;
 
-/** How long a serializable read waits for a leader before it is sent to another server. */
+/**
+ * The frontend prefers the leader even for a serializable read. If it finds no leader within this time, it sends the
+ * read to any member.
+ */
 const LEADER_WAIT_MS_IF_SERIALIZABLE = 500;
 
 /** How an etcd client's call is routed. A "localRead" may go to any member and return stale data. */
@@ -95,8 +98,8 @@ type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "heade
  */
 export const LARGE_RESPONSE_WINDOW_BYTES = 1024 * 1024;
 /**
- * After this long without data on a dedicated connection, the frontend sends a PING. It then waits equally long for the
- * reply.
+ * A large read gets its own connection to the member (answer-relay.ts). If no data arrives on that connection for this
+ * long, the frontend sends a PING, and waits equally long for the reply.
  */
 const LARGE_RESPONSE_KEEPALIVE_MS = 2000;
 

@@ -47,8 +47,8 @@ export async function findCluster(
 }
 
 /**
- * Queries each seed once. Resolves to the cluster, with the member list of the most up-to-date server. Otherwise
- * resolves to an error, whose code is "unavailable" if no server responds.
+ * Queries each seed once. On success, resolves to the cluster, with the member list of the most up-to-date server. On
+ * failure, resolves to an error, whose code is "unavailable" if no server responds.
  */
 export async function askSeeds(
   dialer: Dialer,

@@ -58,7 +58,7 @@ export class StreamedResponse implements ResponseHandler {
     this.call = client.call(path, options, this);
   }
 
-  /** The first bytes of the message. Valid only until its chunks are read. */
+  /** The first bytes of the message. Read this before iterating over `chunks()`, which consumes them. */
   get leadingBytes(): Buffer {
     return Buffer.concat(this.#chunks, PEEK_BYTES);
   }

@@ -8,9 +8,11 @@ import type { ServerCall } from "../net/grpc/server/server-call.ts";
 const MIN_BYTES_NEEDING_RESERVATION = 64 * 1024;
 
 /**
- * A member's response stream that is relayed to a client. A large message is received only after space has been
- * reserved in the client's memory budget. The space is released when the next message is requested. Otherwise a single
- * put of 1 MB could make the frontend buffer 1 GB for 1,000 watch streams.
+ * A member's response stream that is relayed to a client.
+ *
+ * With 1,000 watch streams, a single put of 1 MB could make the frontend buffer 1 GB. So a large message is received
+ * only after space has been reserved in the client's memory budget. The space is released when the next message is
+ * requested.
  */
 export class UpstreamStream extends ClientStream {
   readonly #downstream: ServerCall;

@@ -45,8 +45,10 @@ export function relayLockOrCampaign(
 }
 
 /**
- * Relays a blocking call, and repeats its request at each new leader. `prepare` can modify the request once, before the
- * first attempt. A call with `prepare` is treated as a write, whose outcome can be unknown after a retry.
+ * Relays a blocking call, and repeats its request at each new leader.
+ *
+ * `prepare` can modify the request once, before the first attempt. Only Lock and Campaign pass it, and both write a
+ * key. Its presence therefore also marks the call as a write, whose outcome can be unknown after a retry.
  */
 export function relayBlockingCall(
   leaders: LeaderStreamRelay,
@@ -77,8 +79,8 @@ export function relayBlockingCall(
         throw isDoubtful && isRefusal && !isStateMachineError(error) ? ANSWER_LOST_ERROR : error;
       });
       if (!stream.signal.aborted) return;
-      // The client cancelled while there was no leader, so its key may still be in the lock's queue. Resend the request
-      // and cancel it, which makes the next leader delete that key.
+      // A leader removes a client's key from the lock's queue when it sees the call cancelled. This client cancelled
+      // while there was no leader, so its key may remain. Send the request to the next leader, only to cancel it there.
       const signal = AbortSignal.timeout(LEAVE_LOCK_QUEUE_TIMEOUT_MS);
       leaders
         .relayToLeader({ call: stream.call, signal }, path, (upstream) => upstream.send(request))

@@ -16,8 +16,8 @@ import {
 } from "./archive-choice.ts";
 
 /**
- * A member can rejoin after losing its files only in a cluster with at least this many voters. With fewer, the remaining voters
- * may lack committed entries.
+ * A member can rejoin after losing its files only in a cluster with at least this many voters. With fewer, the
+ * remaining voters are not a majority.
  */
 export const MIN_VOTERS_FOR_REJOIN = 3;
 
@@ -170,8 +170,8 @@ export function lostQuorumAdvice(
 }
 
 /**
- * Returns instructions for restoring an archive. `supervised` is the number of members if a frontend supervises them,
- * and otherwise null.
+ * Returns instructions for restoring an archive. If a frontend starts and stops the members, pass their count as
+ * `supervised`. If not, pass null.
  */
 export function manualRestoreInstructions(
   location: string,

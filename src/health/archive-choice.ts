@@ -28,8 +28,8 @@ export function isAgentSilent({ reportAgeMs = Infinity }: ArchiveProgressReport)
 }
 
 /**
- * Extracts the S3 URL or the path from an archive's name, dropping any " at <endpoint>" suffix. A name set with --name
- * has no location, so the result is then the placeholder "ARCHIVE".
+ * By default, an archive is named after its S3 URL or path. Returns that location, without any " at <endpoint>" suffix.
+ * For a custom name (--name), returns the placeholder "ARCHIVE".
  */
 export function archiveLocationFromName(name: string): string {
   const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];
@@ -68,8 +68,9 @@ function archiveVersusSurvivorText(
   if (index === 0 || isAgentSilent(archive))
     return `ends at an unknown entry, and may have more: ${steps.statusCommand} shows its last index. ${restore}`;
   if (index <= commitIndex) return `reaches entry ${index}, so a force keeps all that it has.`;
-  // The survivor's log reaches at least as far as the archive, but its last entries are not known to be committed. A
-  // later leader may have committed different entries at those indexes, and the archive may hold them.
+  // The member chosen for --force-new-cluster has a log at least as long as the archive. But its last entries are not
+  // known to be committed. A later leader may have committed different entries at those indexes, and the archive may
+  // hold them.
   return (
     `reaches entry ${index}, but ${memberLabel} knows only the entries up to ${commitIndex} to be committed. ` +
     `If the cluster went on without ${memberLabel}, a restore keeps more; otherwise a force keeps all. ${restore}`

@@ -31,8 +31,8 @@ export function mergeArchiveStatuses(members: readonly MemberStatus[]): readonly
   // When an operator accepts a data loss, the cluster records that as a specially named archive. Release 0.4 reports
   // such records like real archives, so they are filtered out.
   const real = reports.filter(({ name }) => !name.startsWith(ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS));
-  // Report an outdated backup agent only once all members are upgraded. Agents are upgraded last, so an earlier report
-  // would make `raftkv check` fail during a rolling upgrade.
+  // A backup agent from an old release counts as a fault only once all members are upgraded. Operators upgrade agents
+  // last, and `raftkv check` should not fail in the middle of a rolling upgrade.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= MIN_VERSION_FOR_LINEAGE);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const withAgent = matchingOrAll(all, (each) => !isAgentSilent(each));
@@ -65,8 +65,8 @@ export function archiveWarnings(
 ): readonly ArchiveWarning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
-  // The advice does not spell out the backup agent's command line. Members do not know the agent's encryption keys or
-  // retention settings, and an agent started without those would do harm.
+  // The advice gives no command line to copy, because members do not know the backup agent's flags. An agent that was
+  // restarted from an incomplete command would run without its encryption keys and retention settings.
   const advice = isAgentSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
@@ -92,8 +92,8 @@ export function archiveWarnings(
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedClusterAdvice(name, archive.lostHistory, flags)}`,
     ]);
-  // If the archive holds backups of several clusters, `choice` has a text that advises moving the old backups away.
-  // Show it only after the current cluster's backup has passed a test restore, because the advice is unsafe until then.
+  // If the archive holds backups of several clusters, `archive.choice` advises moving the old backups away. They may be
+  // the only usable ones, so show this advice only after the current cluster's backup has passed a test restore.
   else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
   return warnings;

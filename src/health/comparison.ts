@@ -26,7 +26,10 @@ const OFFSETS_AHEAD_OF_APPLIED_INDEX: readonly number[] = [0, 2, 8, 32, 128, 512
 
 export interface MemberDataHash {
   readonly hash: number;
-  /** The compacted revision or log index that the hash depends on. Two hashes are comparable only if this field is equal. */
+  /**
+   * For a hash of the keys, the member's compacted revision. For a hash of the other state, the log index at which it
+   * was computed. Two hashes are comparable only if this field is equal.
+   */
   readonly compactedRevisionOrLogIndex: number;
 }
 

@@ -24,7 +24,7 @@ export const NON_KEY_STATE_HASH_HEADER = "raftkv-state-hash";
 
 const READ_TIMEOUT_MS = 3000;
 const HASH_TIMEOUT_MS = 100_000;
-/** The overall timeout of a comparison. */
+/** The total time allowed for comparing the members' data. */
 export const MEMBER_COMPARISON_TIMEOUT_MS = 120_000;
 
 interface MemberClient {

@@ -31,7 +31,7 @@ export function createLabelerShowingIds(members: readonly NamedMember[]): Member
   };
 }
 
-/** Names members for the dashboard, such as "m2". */
+/** Returns the dashboard's labeler, which refers to each member by its name, for example "m2". */
 export function createLabelerShowingNames(members: readonly NamedMember[]): MemberLabeler {
   const nameOf = (id: number): string => memberName(members, id);
   return {

@@ -272,8 +272,8 @@ function versionProblems(servers: readonly ServerStatus[], naming: MemberLabeler
 }
 
 /**
- * Returns whether gRPC's health service should report NOT_SERVING: the member's disk or commits hang, or it belongs to
- * a standby.
+ * Returns whether gRPC's health service should report NOT_SERVING. It should if the member's disk hangs, if the member
+ * leads but cannot commit, or if the cluster is a standby.
  */
 export function isNotServing(problems: readonly Problem[]): boolean {
   return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");

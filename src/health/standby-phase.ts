@@ -12,7 +12,10 @@ export type StandbyPhase =
   /** The standby has stopped following and awaits an operator. `reason` says why; agents of release 0.4 leave it empty. */
   | { readonly name: "held"; readonly reason: string }
   | { readonly name: "fenced" }
-  /** `atMs` is when the source cluster was last seen fenced, that is, refusing writes. */
+  /**
+   * The source cluster refuses writes, as in "fenced", and the standby has now copied all of its data. `atMs` is when
+   * the source was last seen refusing writes.
+   */
   | { readonly name: "sealed"; readonly atMs: number }
   /** `isSourceLost` is true after a takeover with --source-is-lost, which may have lost writes. */
   | { readonly name: "open"; readonly isSourceLost: boolean };

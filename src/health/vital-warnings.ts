@@ -14,7 +14,7 @@ type ResourceWarningKind =
   | "descriptorsLow"
   | "repaired";
 
-/** A warning, whose text is worded to follow the member's name. */
+/** `text` is a sentence without its subject. The caller puts the member's name in front. */
 type Warning = readonly [kind: ResourceWarningKind, text: string];
 
 /** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */

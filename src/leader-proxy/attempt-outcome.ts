@@ -9,8 +9,9 @@ import { failedReply, OK_REPLY, type ReplyFromFrontend } from "./frontend-reply.
 export type AttemptOutcome =
   | { readonly kind: "answered"; readonly reply: ReplyFromFrontend }
   /**
-   * The attempt got no final answer, so the call may be sent to another leader. `mayHaveTakenEffect` means that the write may
-   * have taken effect, or still may. `reason` is the leader's explanation, such as a full disk, or null.
+   * The server did not respond, or responded that it cannot serve the call now. The call may be sent to another leader.
+   * `mayHaveTakenEffect` is false only if this attempt was not applied and never will be. `reason` is the server's
+   * explanation if it gave one, such as a full disk.
    */
   | { readonly kind: "unserved"; readonly mayHaveTakenEffect: boolean; readonly reason: string | null };
 
@@ -44,9 +45,12 @@ export function classifyGetReply(result: KeyValue | RaftKvError): AttemptOutcome
 }
 
 /**
- * Classifies the reply to a forwarded etcd call. An error that is not retried goes into `reply.status`. `reply.code` is
- * then OK if the error is the call's definite result, even after an earlier attempt with an unknown outcome. That is
- * true for reads, and for errors from the state machine.
+ * Classifies the reply to a forwarded etcd call.
+ *
+ * A gRPC error that is not retried is returned in `reply.status`. In that case, `reply.code` only says whether the
+ * error also holds for earlier attempts:
+ * - "OK": it does, because the call is a read or the error comes from the state machine.
+ * - "FAILED_PRECONDITION": this attempt of a write failed, but an earlier one may have succeeded.
  */
 export function forwardedCallOutcome(
   answer: Buffer | null,

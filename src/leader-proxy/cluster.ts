@@ -3,7 +3,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 
 /** A cluster's id and members, as a frontend knows them. The leader may have a newer member list. */
 export interface Cluster {
-  /** The cluster's id. Every StartRaft generates a new one. */
+  /** Each call of the StartRaft RPC creates a cluster with a new id. */
   readonly clusterId: string;
   /** The members, each with its address filled in. Never empty. */
   readonly members: Configuration;

@@ -2,7 +2,7 @@
  * Sends one call to the leader, across leader changes, until its deadline.
  *
  * The known leader gets all the remaining time, so a slow leader is not asked twice. After 250 ms without a reply, the
- * servers are polled for a new leader. An unanswered call is resent only if there is one, or if the connection breaks.
+ * servers are polled for a new leader. An unanswered call is resent only if a new leader is found, or if the connection breaks.
  *
  * Example: leader 0 freezes on a call with a 5 s deadline. Polling starts at 250 ms, and finds at 600 ms that server 2
  * leads. Server 2 gets the call with the remaining 4.4 s.

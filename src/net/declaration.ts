@@ -9,12 +9,12 @@ export type PrivilegeClass = "open" | "keys" | "history" | "cluster" | "raft";
 
 /** How a frontend serves a method (frontend/etcd-routes.ts). */
 export type FrontendRoute =
-  /** Sent to the leader with a request id, so that a retried write takes effect only once. */
+  /** Sent to the leader with retry ids, so that a retried write takes effect only once. */
   | "write"
   | "read"
   /** Any member may answer, if there is no leader. */
   | "localRead"
-  /** Routed as "read", as "localRead", or as a write without a request id, depending on the request. */
+  /** Routed as "read", as "localRead" or as a write, depending on the request. Unlike "write", it gets no retry ids. */
   | "byRequest"
   /** The call waits at the leader, as etcd's Lock and Campaign do. It keeps its place in the queue if the leader changes. */
   | "queued"
@@ -33,10 +33,13 @@ type PermissionCheckTiming =
   /** The handler checks permissions itself, through StoreAccess. A write then needs no ReadIndex round trip for the check. */
   | "inHandler";
 
-/** Optional properties of a method. By default, a method is authorized, rate-limited and counted. */
+/**
+ * Optional properties of a method. By default, its calls are checked for permissions, rate-limited, and counted in the
+ * per-client load statistics.
+ */
 interface MethodTraits {
   readonly check?: Exclude<PermissionCheckTiming, "atStart">;
-  /** Exempts a method that accesses keys from the rate limits. Set it on methods that release a lock or only wait. */
+  /** Rate limits do not apply, although the method accesses keys. Set it on methods that release a lock or only wait. */
   readonly unrated?: true;
   /**
    * Excluded from the per-client load statistics. A member passes this call on to its peers, which would otherwise
@@ -71,7 +74,7 @@ interface MethodTraits {
    */
   readonly untimed?: true;
   /**
-   * The response may be large regardless of the request, so the server always treats it as large
+   * Any request may produce a large response, so the server reserves extra memory for every call
    * (api/etcd/kv/answer-size.ts).
    */
   readonly largeAnswer?: true;

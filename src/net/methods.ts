@@ -203,7 +203,8 @@ export const RPC = {
     MemberRemove: etcdRpc("cluster", KEYLESS_SPEC, "write", ["cluster/member/remove"]),
   }),
   Maintenance: declareService("etcdserverpb.Maintenance", {
-    // Listing alarms needs only "keys" access. If authentication is enabled, only root may activate or disarm an alarm.
+    // Any user may list alarms, hence the privilege class "keys". If authentication is enabled, only root may activate
+    // or disarm an alarm.
     Alarm: etcdRpc("keys", KEYLESS_SPEC, "byRequest", ["maintenance/alarm"]),
     Status: etcdRpc("keys", KEYLESS_SPEC, "localRead", ["maintenance/status"]),
     Hash: etcdRpc("history", KEYLESS_SPEC, "localRead", ["maintenance/hash"]),
@@ -215,7 +216,8 @@ export const RPC = {
   Auth: declareService("etcdserverpb.Auth", {
     Authenticate: etcdRpc("open", KEYLESS_SPEC, "read", ["auth/authenticate"]),
     AuthStatus: etcdRpc("open", KEYLESS_SPEC, "read", ["auth/status"]),
-    // These two methods need only "keys" access, because users may read their own account and roles.
+    // Users may read their own account and roles. So these two methods have the privilege class "keys", which admits
+    // any user, although they access no key.
     UserGet: etcdRpc("keys", KEYLESS_SPEC, "read", ["auth/user/get"]),
     RoleGet: etcdRpc("keys", KEYLESS_SPEC, "read", ["auth/role/get"]),
     AuthEnable: etcdRpc("cluster", KEYLESS_SPEC, "write", ["auth/enable"]),

@@ -28,22 +28,22 @@ export interface UrlChosenForDial {
 }
 
 /**
- * If member A cannot dial member B, then B opens this many connections to A, over which A calls B. A never needs more
- * connections at once.
+ * If member A cannot dial member B, then B opens connections to A, over which A calls B. B opens this many, which is
+ * the most that A uses at the same time.
  */
 export const MAX_REVERSE_CONNECTIONS = 8;
 
 interface UrlSelection {
   /** The URL for the next connection attempt. */
   nextUrl: ServerUrl;
-  /** The URL at which the member last answered or said that it runs, or null if there is none yet. */
+  /** The most recent URL at which the member answered, or which it reported as its own. Null if there is none yet. */
   lastWorkingUrl: ServerUrl | null;
 }
 
 export class PeerUrls {
   /** Returns the cluster's members with their peer URLs. The list is empty until the server has opened its data files. */
   members: () => readonly PeerWithUrls[] = () => [];
-  /** The URLs that the flags of this member advertise. */
+  /** This member's own peer URLs, as set by its flags. */
   readonly advertisedUrls: readonly ServerUrl[];
   readonly #commandLineUrls: readonly ServerUrl[];
   readonly #usesTlsByDefault: boolean;
@@ -51,8 +51,8 @@ export class PeerUrls {
   /** The state of URL selection, by member id. */
   readonly #urlSelectionByMemberId = new Map<number, UrlSelection>();
   /**
-   * Unused connections that https members have opened to this member, because it cannot dial them
-   * (server/mixed-schemes.ts). They are grouped by member id, oldest first.
+   * A member without a certificate cannot dial https members, so they dial it instead (server/mixed-schemes.ts). This
+   * map holds the resulting connections that are still unused, by member id, oldest first.
    */
   readonly #reverseConnections = new Map<number, Set<ByteStream>>();
 
@@ -131,7 +131,10 @@ export class PeerUrls {
     if (found !== null) found.route.lastWorkingUrl = url;
   }
 
-  /** Stores a reverse connection, which member `id` opened so that this process can call it, until it is used or closed. */
+  /**
+   * Stores a connection that member `id` has opened in order to receive this process's calls. The connection is kept
+   * until a dial takes it or it closes.
+   */
   addReverseConnection(id: number, connection: ByteStream): void {
     if (!this.members().some((member) => member.id === id)) return connection.destroy();
     const offers = this.#reverseConnections.get(id) ?? new Set();

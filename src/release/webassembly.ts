@@ -1,8 +1,8 @@
 /**
  * Assembles vector-escape.wat for `make generate`. With --check, it only verifies that the output is up to date.
  *
- * The output is a base64 constant, because Bun compiles WebAssembly from a constant ahead of time. Bun would interpret
- * WebAssembly that is assembled at run time.
+ * The output is a TypeScript file with the module's bytes as a base64 constant. Because the bytes are known when the
+ * executable is built, Bun compiles them ahead of time. If RaftKV produced them at startup, Bun would interpret them.
  */
 import loadWabt from "wabt";
 

@@ -32,8 +32,10 @@ export interface ProposalQuotaGate {
   /** Whether quotas are being enforced. If not, every command passes, and `reserveQuotaOrRefuse` must not be called. */
   readonly hasAnyQuota: boolean;
   /**
-   * Returns a callback that releases the reserved quota if the command may be proposed. Otherwise returns the error
-   * message for the client, or `QUOTA_UNDECIDED_RETRY_LATER` if the gate cannot decide yet.
+   * Checks a command against the quotas, and returns:
+   * - If the command may be proposed, a callback that releases the quota reserved for it.
+   * - If the command is refused, the error message for the client.
+   * - If the gate cannot decide yet, `QUOTA_UNDECIDED_RETRY_LATER`.
    */
   reserveQuotaOrRefuse(command: Buffer): ReleaseQuota | string;
 }

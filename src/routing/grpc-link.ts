@@ -19,8 +19,8 @@ import type {
 } from "./leader-link.ts";
 
 /**
- * The time without progress after which forwarded commands are resent. It is long, so that a busy leader does not also
- * get duplicates. After a leader change, commands are resent at once.
+ * The time without progress after which forwarded commands are resent. It is long, because resending would add load to
+ * a leader that is merely busy. After a leader change, commands are resent at once.
  */
 const FORWARD_TIMEOUT_MS = 5000;
 

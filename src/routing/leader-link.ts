@@ -35,15 +35,15 @@ export type LeaderRefusal =
 interface LeaderReplyBase {
   readonly refusal: LeaderRefusal | null;
   /**
-   * The index of the last log entry that may have changed permissions. The leader refuses requests that were authorized
-   * at an earlier index.
+   * The index of the last log entry that may have changed permissions. A member checks a caller's permissions before it
+   * forwards a request. The leader refuses the request if that member had not applied this entry yet.
    */
   readonly rightsIndex: LogIndex;
-  /** A committed log position, from which the sender can advance its commit index without waiting for a heartbeat. */
+  /** A committed log position. It lets the follower advance its commit index without waiting for a heartbeat. */
   readonly committedPosition: LogPosition | null;
 }
 
-/** The error value which means that the quota check cannot decide yet, so the command should be retried. */
+/** A special value of `QuotaBlockedCommand.error`: the quota check cannot decide yet, so the command should be retried. */
 export const QUOTA_UNDECIDED_RETRY_LATER = "";
 
 /** A command that the leader did not append because of a quota. Quotas exist from cluster version 3 on. */
@@ -97,8 +97,10 @@ export type NoReplyCause =
   | "unimplemented";
 
 /**
- * The transport to the leader. Each request calls `settle` once, asynchronously. An implementation must never resend a
- * request, because callers take a refusal or "unseen" as proof that no attempt had any effect.
+ * The transport to the leader. Each request calls `settle` once, asynchronously.
+ *
+ * An implementation must never resend a request. If the leader refuses a request or never receives it ("unseen"),
+ * callers conclude that it had no effect. A hidden earlier attempt would make that conclusion wrong.
  */
 export interface LeaderLink {
   forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void;

@@ -2,18 +2,19 @@
  * Routes this member's client writes to the leader, so that each takes effect at most once.
  *
  *   1. A write gets retry ids, unless it already has some, and waits for the Raft node's next turn.
- *   2. Its caller is authorized, and all waiting writes go to the leader in one message. The leader refuses them if
- *      permissions may have changed after this member's applied index. Step 2 is then repeated once that change is
- *      applied here.
- *   3. The leader replies when it has applied them, so this member learns the commit index without waiting for a
+ *   2. This member checks the callers' permissions, and sends all waiting writes to the leader in one message. The
+ *      leader refuses them if its log has a possible permission change that this member has not applied. This member
+ *      then applies that change, and repeats step 2.
+ *   3. The leader replies when it has applied the writes, so this member learns the commit index without waiting for a
  *      heartbeat.
  *   4. This member applies the entry, finds the write by its ids, and responds to its caller.
  *
  * Example: a follower at applied index 40 authorizes a put, but entry 42 revokes a role. The leader replies "behind"
  * with index 42. The follower waits until it has applied 42, authorizes the put again, and then resends or denies it.
  *
- * A write is resent when its message is lost or refused, when the term changes, and when a snapshot has replaced its
- * entry. The state machine deduplicates it (rule C1). A leader takes the same steps, without messages.
+ * A write is resent when its message is lost or refused, and when the term changes. It is also resent if this member
+ * skips its entry by installing a snapshot, and so misses the result. The state machine deduplicates resent writes
+ * (rule C1). A leader takes the same steps, without messages.
  */
 import { requireDefined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
@@ -60,7 +61,7 @@ export interface RoutingDependencies {
   readonly node: Node;
   readonly clock: Clock;
   readonly link: LeaderLink;
-  /** This process's unique id within retry ids (call-ids.ts). */
+  /** Uniquely identifies this process. It is part of the retry ids that this process assigns (call-ids.ts). */
   readonly routerId: number;
   readonly limits: Pick<NodeLimits, "maxPendingProposals" | "maxPendingBytes">;
 }
@@ -85,7 +86,10 @@ export class WriteRouting {
    */
   readonly #writesAwaitingQuotaRetry: PendingWrite[] = [];
   #lastSeenTerm: Term = 0;
-  /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
+  /**
+   * When the leader refuses writes as "behind", it names a log entry that may change permissions. This member forwards
+   * no writes until it has applied that entry.
+   */
   #authIndexToApplyBeforeSending: LogIndex = 0;
   /** The earliest time at which a pending write can expire. */
   #nextWriteExpiryAtMs = Infinity;
@@ -279,8 +283,9 @@ export class WriteRouting {
     const { node } = this.#dependencies;
     const { appliedIndex } = node;
     if (this.#batchesAwaitingApply.some(([index]) => index <= appliedIndex)) {
-      // A write that is still pending after its index was applied was covered by an installed snapshot, so this member
-      // never saw its result. Resend the write: the state machine recognises the retry and returns the stored result.
+      // Applying a write's entry normally completes the write. If the write is still pending, this member skipped the
+      // entry by installing a snapshot. Resend it: the state machine recognises the retry, and returns the stored
+      // result.
       for (const [index, batch] of this.#batchesAwaitingApply)
         if (index <= appliedIndex) this.#requeue(batch);
       this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([index]) => index > appliedIndex);
@@ -315,8 +320,7 @@ export class WriteRouting {
         if (!this.#failIfTimedOutOrDeposed(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
     }
     this.#sendQueue = this.#sendQueue.filter(({ isSettled }) => !isSettled);
-    // Drop batches whose writes have all ended, or a member that cannot apply entries would accumulate them without
-    // bound.
+    // Drop batches whose writes have all ended. They would pile up without bound on a member that cannot apply entries.
     this.#batchesAwaitingApply = this.#batchesAwaitingApply.filter(([, batch]) =>
       batch.some(({ isSettled }) => !isSettled),
     );

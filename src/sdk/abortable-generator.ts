@@ -1,9 +1,11 @@
 import { linkedAbortController } from "../client-core/budget.ts";
 
 /**
- * Makes the generator from `start` interruptible: `return()` and `throw()` first abort the signal that was passed to
- * `start`. Without this, they would wait for a pending `next()`, which can block forever in a watch. Aborting `signal`
- * or `closing` also interrupts the generator.
+ * Makes a generator interruptible. Normally, `return()` and `throw()` wait for a pending `next()`, which can block
+ * forever in a watch.
+ *
+ * `start` therefore receives a new signal, on which its generator must stop waiting. That signal is aborted by
+ * `return()`, by `throw()`, and when either of the arguments `signal` and `closing` is aborted.
  */
 export function abortableGenerator<Item>(
   signal: AbortSignal | undefined,

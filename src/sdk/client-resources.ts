@@ -37,7 +37,7 @@ export class ClientResources {
   readonly #leasesNoLongerRenewed = new Set<HeldLease>();
   readonly #locksWithoutCallbackByLease = new WeakMap<HeldLease, HeldLock>();
   readonly #runningLockCallbacks = new Set<RunningLockCallback>();
-  /** The `withLock` callbacks that enclose the running code. */
+  /** Tells code which `withLock` callbacks it was called from, directly or indirectly. Nested locks give several. */
   readonly #lockCallbackContext = new AsyncLocalStorage<readonly RunningLockCallback[]>();
   /**
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
@@ -119,7 +119,7 @@ export class ClientResources {
     return lock;
   }
 
-  /** Keeps a lock until `run` has ended, and releases it. */
+  /** Calls `run` with the already acquired `lock`, and releases the lock when `run` returns or throws. */
   async holdLockDuring<Result>(
     lock: HeldLock,
     run: (lock: HeldLock) => Result | Promise<Result>,
@@ -151,11 +151,12 @@ export class ClientResources {
   /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
     this.#closeDeadlineMs ??= deadline;
-    // `close` waits for running `withLock` callbacks. If such a callback awaits `close` itself and there is no
-    // deadline, they would deadlock. So wait for that callback only up to the default timeout.
+    // `close` waits for running `withLock` callbacks. Without a deadline, a callback that awaits `close` would
+    // therefore wait forever. So if `close` is called from a callback, wait for that callback only up to the default
+    // timeout.
     //
-    // Not waiting at all would be unsafe. A signal handler that the callback has installed also counts as being inside
-    // the callback, and may call `close` while the callback is still working.
+    // Not waiting at all would be unsafe. If the callback installs a SIGTERM handler, the handler inherits its async
+    // context. The handler's `close` then seems to come from the callback, which is still working under the lock.
     if (this.#closeDeadlineMs === Infinity)
       for (const { abortedWhenCloseMayProceed } of this.#enclosingLockCallbacks())
         void sleep(DEFAULT_CLOSE_TIMEOUT_MS, { signal: abortedWhenCloseMayProceed.signal }).then(() =>

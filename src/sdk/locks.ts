@@ -49,7 +49,7 @@ export interface HeldLock extends Lock {
   abort(reason: unknown): void;
 }
 
-/** The guard of an acquired lock, and a revision at which its key was first in the queue. */
+/** The holder's key and fencing token (`Guard`), and a revision at which that key was first in the lock's queue. */
 type LockGuardAndAcquiredRevision = readonly [Guard, number];
 
 /** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
@@ -234,7 +234,10 @@ function newHeldLock(
   };
 }
 
-/** Resolves to the oldest contender key of a lock or election, which is the holder's, and to the revision of the read. */
+/**
+ * Resolves to the holder's key and the revision of the read. The holder of a lock or election has the oldest key in its
+ * queue.
+ */
 export async function readLockQueueHead(
   connection: FailoverConnection,
   name: string,

@@ -147,9 +147,11 @@ export class KeptAliveRegistration implements Registration {
   }
 
   /**
-   * Puts the key if it is missing or still attached to an earlier lease of this registration. Otherwise waits for the
-   * key to change. If another process has registered the key, it is left alone, because the two processes would
-   * overwrite each other forever.
+   * Puts the key if it is missing or still attached to an earlier lease of this registration. If not, waits for the key
+   * to change.
+   *
+   * A key that another process has registered is left alone, unless `#overwritesKeyOfOtherProcess` is set. If each
+   * process took the key back, they would overwrite each other forever.
    */
   async #putKeyOrAwaitChange(lease: HeldLease): Promise<void> {
     const connection = this.#connection;

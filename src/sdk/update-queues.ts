@@ -1,18 +1,19 @@
 /**
- * Queues the updates of one client by key, because at most one of several concurrent updates could succeed. The queues
- * only save retries: an update is atomic without them.
+ * Makes one client's updates of the same key run one at a time. If they ran concurrently, at most one would succeed and
+ * the others would have to retry. The queues are only an optimization: an update is atomic without them.
  *
  * Waits cannot form a cycle. An update joins the queues of all its keys at once, and waits only for earlier updates. An
- * update started inside the callback of another one uses separate queues, one level deeper.
+ * update's callback may start another update. Each nesting depth has its own queues, so the inner update does not wait
+ * for the outer one.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { raceAgainstDeadline, type TimeBudget } from "../client-core/budget.ts";
 
 /**
- * How long a slow update callback may hold up updates from other views. `kv`, `kv.bytes` and `kv.json()` are separate
- * views, but their updates of one key normally wait for each other.
+ * `kv`, `kv.bytes` and `kv.json()` are views of the same keys, and their updates of one key wait for each other.
  *
- * Without this limit, a callback that awaits one of the waiting updates would deadlock. The limit is short enough to
+ * That can deadlock: the callback of `kv.update(key, callback)` may await a `kv.bytes.update` that is queued behind it.
+ * So once a callback has run this long, updates from other views stop waiting for it. The limit is short enough to
  * leave time for a retry.
  */
 const MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
@@ -32,8 +33,8 @@ export class UpdateQueues {
   #lastStoreViewId = 0;
 
   /**
-   * Returns an id for a new view of the store, such as `kv.json()`. Within one view, the updates of a key always run in
-   * order, however slow their callbacks are.
+   * Returns an id for a new `Store` object, such as the result of `kv.json()`. Each id has queues of its own, to which
+   * MAX_WAIT_BEHIND_SLOW_CALLBACK_MS does not apply. So updates of a key through the same object always run in order.
    */
   allocateStoreViewId(): number {
     return ++this.#lastStoreViewId;

@@ -56,8 +56,8 @@ interface WatchOptions extends ChangesOptions {
   /** Whether to find the start revision with a serializable read, which needs no leader. */
   readonly startsLocally?: boolean;
   /**
-   * Called each time that a whole timeout passes without any member serving the watch. If the callback rejects, the
-   * watch ends.
+   * After its stream breaks, the watch reads the store's revision to find a working member. This callback runs each
+   * time that read times out or fails with another transient error. If the callback rejects, the watch ends.
    */
   readonly onOutage?: (nextRevision: number) => Promise<void>;
 }
@@ -69,7 +69,7 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   readonly #untilInitialRevisionIsRead: Promise<void>;
   /** The first revision that the watch has not received; 0 until the start revision is known. */
   #nextRevision: number;
-  /** The highest revision seen. If the store later reports a lower one, it was restored. */
+  /** If the cluster later reports a revision below this one, the cluster was restored from a backup. */
   #highestSeenRevision: number;
   #clusterId: bigint | undefined;
   #undeliveredEventsPerRevision: RevisionEvents[] = [];
@@ -138,8 +138,11 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
   }
 
   /**
-   * Reads the store's revision, and throws if a restore has lowered it. The read also finds a member with a leader, and
-   * renews the login.
+   * Reads the store's revision. Throws if it is below a revision seen earlier, which means that the cluster was
+   * restored.
+   *
+   * The read also prepares the connection for the next watch stream: like any call, it fails over to a working member
+   * and logs in again if needed.
    */
   async #readStoreRevision(serializable = false): Promise<void> {
     const request = { key: this.#range.key, count_only: true, serializable };
@@ -186,7 +189,8 @@ export class ResumingWatch implements AsyncIterable<KeyValue> {
       state.wake?.();
     });
     stream.on("error", (cause: Parameters<typeof toAttemptFailure>[0]) => {
-      // grpc-js can deliver a message after a cancellation. The stream then fails without a status.
+      // If a message arrives after the stream was cancelled, grpc-js can emit a plain error that has no gRPC status or
+      // metadata. Treat that as the end of the stream.
       if (!Object.hasOwn(cause, "metadata")) return finish();
       const { error, remedy } = toAttemptFailure(cause, endpoint);
       finish(remedy === null ? error : null);
@@ -274,8 +278,8 @@ function cancellationError(
     });
   const name = errorNameOf(reason);
   const isDenied = name === "denied";
-  // RaftKV cancels a running watch with "permission denied" even if only its token has expired. So retry: if the
-  // permission was really revoked, the new stream is denied at its start.
+  // When a login token expires, RaftKV cancels the running watch with "permission denied". So return null, which makes
+  // the caller open a new stream. If the permission was really revoked, that stream is denied at its start.
   if (ERRORS_FIXED_BY_LOGIN.has(name) || (isDenied && wasAccepted)) return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }

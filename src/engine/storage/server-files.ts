@@ -5,7 +5,10 @@ import { isFormat1DataFile } from "./legacy/format1-names.ts";
 import type { SegmentPart } from "../kv/store/value-segment.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 
-/** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
+/**
+ * File formats are numbered separately from cluster versions: cluster version 1 uses format 4, version 2 uses format 5,
+ * and so on (raised-format.ts). A server refuses files of a format that it does not know.
+ */
 export const CLUSTER_V1_FILE_FORMAT = 4;
 
 /** The name prefix of a damaged file's copy: "damaged" if found at startup, "damaged-running" if found while running. */
@@ -155,11 +158,17 @@ export function isEventOrMetricsFile(name: string): boolean {
   return [EVENTS_FILE, METRIC_SERIES_FILE].some((each) => name === each || name === temporaryPath(each));
 }
 
-/** Marker files that keep a diverged member from starting (recovery/corrupt-mark.ts). */
+/**
+ * Two marker files that keep a member from starting (recovery/corrupt-mark.ts). "corrupt" means that the member's data
+ * differs from the majority's. "other-history" means that its files are intact, but its log has diverged.
+ */
 export const CORRUPT_MARKER_FILE = "corrupt";
 export const DIVERGED_MARKER_FILE = "other-history";
 
-/** Returns whether `name` is a log, snapshot or segment file, even an unfinished one. CORRUPT_MARKER_FILE also counts. */
+/**
+ * Returns whether `name` is a log, snapshot or segment file, even an unfinished one. CORRUPT_MARKER_FILE also counts,
+ * so it is erased together with the data that it marks.
+ */
 export function isServerDataFile(name: string): boolean {
   return (
     isLogFile(name) ||

@@ -6,7 +6,7 @@
  *   <stateDir>/server_<i>/lock                locked by the process that runs the server
  *   <stateDir>/server_<i>/log-<first index, 16 digits>.bin      a part of the log (log-file.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl                the state after that entry (snapshot-file.ts)
- *   <stateDir>/server_<i>/snapshot-<index>-<n>.jsonl            the same state again, in fewer segments
+ *   <stateDir>/server_<i>/snapshot-<index>-<n>.jsonl            a later snapshot at the same index, with fewer segments
  *   <stateDir>/server_<i>/segment-<number>.keys, .values        versions of keys (kv/store/value-segment.ts)
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.tmp            a snapshot of the server's own state, being written
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
@@ -18,9 +18,9 @@
  *
  * server-files.ts names the marker files and the other small files.
  *
- * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
- * complete and durable before it is named, and it is deleted only after its name is removed. The state file itself is
- * replaced as a whole.
+ * One rule makes every change safe: a log, snapshot or segment file counts only while the state file lists it. So a
+ * file is made complete and durable before it is added to the list, and is deleted only after it is removed from the
+ * list. The state file itself is replaced as a whole.
  *
  * Order of writes:
  *   create     the directories, the snapshot if there is one, the state file
@@ -36,18 +36,18 @@
  *
  * What a crash leaves, and what `openServerStorage` does:
  *   server_<i>.json.tmp                            ignore it: the next change replaces it
- *   files that the state file does not name        delete them, or set them aside (left-overs.ts). Old log files may stay (retention/)
+ *   files that the state file does not list        delete them, or set them aside (left-overs.ts). Old log files may stay (retention/)
  *   a value segment longer than its checkpoint says   cut it: the log has the rest
  *   a torn write at the end of the last log file   cut it off: it was not acknowledged
  *   a server without a state file                  refuse: it was being created or erased, or has lost the file
  *
  * What else it may find:
- *   a named file is missing, except for values     refuse
+ *   a listed file is missing, except for values    refuse
  *   a values file is missing or damaged            open, and mark its segment: the running member repairs the values
  *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
  *   a log that ends before the snapshot or synced-end   refuse: it has lost its end
  *   a file that cannot be opened or read           refuse, with the error of the system
- *   a term that is later than currentTerm          refuse: the state file is older than the rest
+ *   a log or snapshot term above currentTerm       refuse: the state file is older than the rest
  *   a log that goes on in unreferenced files       refuse: the state file is an older copy
  *   files of format 1                              convert them first, irreversibly (legacy/format1-migration.ts)
  *   a file of another server, cluster or format    refuse
@@ -300,10 +300,10 @@ async function truncateSegmentFiles(
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { fileNumber, segment, valuesFile } of segments) {
-    // Only the values file is checked. If only deletions were appended, just the keys file has grown, and its few extra
-    // bytes stay until the segment is garbage-collected.
+    // Skip the segment if its values file has not grown since the checkpoint. Deletions may still have added a few
+    // bytes to its keys file. Those bytes stay until the segment is garbage-collected.
     if (valuesFile.file.size <= segment.values.size) continue;
-    // Do not cut a damaged segment: its file may not be the one that the checkpoint describes.
+    // Do not truncate a damaged segment. Its file might be a different one than the checkpoint describes.
     if (segment.damage !== null) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(fileNumber, part));

@@ -2,7 +2,7 @@
  * `server_<i>.json`: the server's identity, term and vote, and the names of its log and snapshot files.
  *
  *   {
- *     "format": 4,
+ *     "format": 6,
  *     "identity": {                             changed only by a rejoin or --force-new-cluster
  *       "clusterId": "…",
  *       "serverId": 0,
@@ -11,7 +11,7 @@
  *     "hardState": { "currentTerm": 7, "votedFor": null, "abstainsUntil": null },
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
- *     "raisedAt": [2, 9],                       from format 6 on (raised-format.ts); one number in format 5
+ *     "raisedAt": [2, 9],                       the log indexes that raised the cluster version; one number in format 5
  *     "segments": [3, 1, 2],                    from format 5 on: the numbers of the snapshot's value segments
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
@@ -52,7 +52,7 @@ export interface StateFileContent {
   readonly snapshot: string | null;
   /** The names of the files that make up the log, in order. */
   readonly log: readonly string[];
-  /** The log indexes at which the cluster version was raised; absent at the first version. */
+  /** The log indexes at which the cluster version was raised. Absent while the cluster is still at version 1. */
   readonly raisedAt?: ClusterUpgradeIndexes | undefined;
   /**
    * The file numbers of the snapshot's segments, in the order in which the snapshot lists them. Absent if the keys are

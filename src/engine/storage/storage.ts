@@ -68,12 +68,14 @@ export interface Storage {
    * RaftKvError "io" for any other disk failure. The disk's content is then unknown, so the process must exit without
    * acknowledging anything.
    *
-   * A "compact" write activates the last prepared snapshot. An "install" write activates the last received snapshot.
+   * Two kinds of log change also replace the snapshot in use. "compact" switches to the snapshot from the last
+   * `prepareSnapshot`, and "install" switches to the snapshot from the last `receiveSnapshot`.
    */
   persist(persist: PendingDiskWrites): Promise<void>;
   /**
    * Stores the commit index for the next start, unless the disk is full. Set `coversServed` at a clean stop if no
-   * client has seen a state newer than `position`. By default, also syncs the file that records the log's end.
+   * client has seen a state newer than `position`. Unless `syncsEndMark` is false, also syncs the end mark, which is
+   * the file that records how far the log was synced.
    *
    * Calls must not overlap each other, but may overlap `persist`. Rejects with the same errors as `persist`.
    */
@@ -89,7 +91,7 @@ export interface Storage {
   /**
    * Reads durable entries from the log, including older log files that are still held after a checkpoint. Resolves to
    * null if the entries are damaged, or if no file has entry `from`. Rejects with RaftKvError "diskFull" if there is no
-   * free file descriptor.
+   * free file descriptor: that code covers a lack of descriptors as well as a lack of space.
    */
   readLog(from: LogIndex, limits: LogReadLimits): Promise<FetchedEntries | null>;
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent if the storage keeps no such files. */
@@ -120,8 +122,8 @@ export interface Storage {
   /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
   /**
-   * Begins a snapshot of this server's own state. Only one may be in progress. It takes effect when `persist` gets a
-   * "compact" write.
+   * Begins a snapshot of this server's own state. Only one may be in progress. It becomes the snapshot in use when
+   * `persist` is called with a log change of kind "compact".
    */
   prepareSnapshot(position: LogPosition, configuration: Configuration): Promise<SnapshotWriter>;
   /**
@@ -132,8 +134,8 @@ export interface Storage {
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
   openSnapshot(): Promise<SnapshotSource | null>;
   /**
-   * Opens the snapshot that this server has finished writing, but not yet put to use by compacting its log; null if
-   * there is none.
+   * Opens the snapshot from `prepareSnapshot` that is completely written, but that `persist` has not yet made the
+   * snapshot in use. Resolves to null if there is none.
    */
   openPreparedSnapshot(): Promise<SnapshotSource | null>;
   /** Closes the files. With `keepsValues`, values stay readable until the process ends, for in-flight requests. */
@@ -141,13 +143,13 @@ export interface Storage {
 }
 
 /**
- * A snapshot that is being written. If a method rejects with RaftKvError "diskFull", the caller must abandon the
- * snapshot. After "io", the process must end.
+ * A snapshot that is being written. Its methods reject with RaftKvError. If the code is "diskFull", the caller must
+ * abandon the snapshot. If the code is "io", the process must exit.
  */
 export interface SnapshotWriter {
   /**
-   * Writes and syncs the segment files that the snapshot refers to. Call it before `finish`, while the segments are
-   * still frozen.
+   * Writes and syncs the segment files that the snapshot refers to. `segments` comes from a point-in-time view of the
+   * store (`FrozenState`). Call this method before that view is released, and before `finish`.
    */
   includeSegments(segments: readonly FrozenSegment[]): Promise<void>;
   /** Appends one serialized section of the KvState. Sections must come in the order that kv-state.ts defines. */

@@ -1,6 +1,6 @@
 /**
- * `<stateDir>/users_<i>.jsonl`: the users and roles that server i has applied last. StartRaft does not erase these
- * files. They supply the permissions when the log cannot:
+ * `<stateDir>/users_<i>.jsonl`: the users and roles that server i has applied last. The frontend's StartRaft RPC, which
+ * replaces the cluster with an empty one, keeps these files. They supply the permissions when the log cannot:
  *
  *   - StartRaft creates the next cluster with them.
  *   - While no server runs, the frontend uses them to check who may start servers.
@@ -48,9 +48,9 @@ export async function saveUsers(
 }
 
 /**
- * Returns the users and roles that a server has saved in its current cluster. If it has saved none, uses the files of
- * the other servers in the directory. Without this fallback, the server would run without authentication until it
- * receives the log. Rejects with RaftKvError "corruption" for a damaged file.
+ * Returns the users and roles from a server's users file. If that file is missing or is left from an earlier cluster,
+ * uses the files of the other servers in the directory. Without this fallback, the server would run without
+ * authentication until it receives the log. Rejects with RaftKvError "corruption" for a damaged file.
  */
 export async function loadSavedUsers(
   fs: FileSystem,

@@ -26,7 +26,7 @@ export class ExpiringRevisionPin {
   #checksWithObsoleteRevision = 0;
   readonly #onEvict = (): void => this.release();
 
-  /** Pins a revision of the present store. Without a clock, the pin does not expire. */
+  /** Pins `revision` in the store that `machine` has now. If `clock` is null, the five-minute limit does not apply. */
   constructor(
     machine: Pick<StateReader, "store">,
     clock: Pick<Clock, "setTimer"> | null,

@@ -59,8 +59,9 @@ export class RangeWatch implements WatchSubscriber {
   }
 
   /**
-   * Returns whether the client has been sent all changes up to `revision`. Returns false if the watch starts after
-   * `revision + 1`.
+   * Returns whether a progress notification may report `revision`, that is, whether the client has been sent all
+   * changes up to it. Returns false while the watch waits for a start revision above `revision + 1`: a client that
+   * resumed from the notification would get changes that it did not ask for.
    */
   isSyncedTo(revision: Revision): boolean {
     return this.#state === "inStep" && this.#nextRevision <= revision + 1;

@@ -116,7 +116,7 @@ export class WatchHub {
     return new ExpiringRevisionPin(this.#stateMachine, this.#scheduler?.clock ?? null, first - 1);
   }
 
-  /** Calls `action` once the store's current revision has been delivered to all synced watches. */
+  /** Calls `action` once the store's current revision has been delivered. Does not wait for watches that are "behind". */
   whenCurrentRevisionDelivered(action: () => void): void {
     if (this.#deliveredRevision >= this.store.revision) action();
     else this.#deliveryWaiters.push([this.store.revision, action]);

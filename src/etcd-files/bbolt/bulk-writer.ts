@@ -38,7 +38,7 @@ export type Buckets = Readonly<Record<ByteString, () => BoltEntryStream>>;
 export interface FileChunk {
   /** At most CHUNK_BYTES of the file. The buffer is not reused, so the caller may keep it. */
   readonly bytes: Buffer;
-  /** The number of bytes in the file after this chunk. */
+  /** How many bytes of the file follow this chunk. */
   readonly remainingFileBytes: number;
 }
 
@@ -83,7 +83,7 @@ export function* streamBboltFile(
       continue;
     }
     if (!out.hasSpaceFor(node.pages)) yield* out.drainChunks();
-    // The root bucket fits into one leaf, which is the last node. Its elements are flagged as buckets.
+    // The root bucket lists the other buckets, and fits into one leaf. Flag each element of that leaf as a bucket.
     writeNode(out.allocatePages(node.pages), node, node.page === root ? BUCKET_LEAF_FLAG : 0);
   }
   if (filled.nextPageId !== counted.nextPageId) {
@@ -150,7 +150,7 @@ function writeMeta(target: Buffer, page: number, root: number, pages: number): v
   meta.writeBigUInt64LE(BigInt(root), META_OFFSETS.root);
   meta.writeBigUInt64LE(BigInt(FREELIST_PAGE_ID), META_OFFSETS.freelist);
   meta.writeBigUInt64LE(BigInt(pages), META_OFFSETS.pages);
-  // The meta pages get the transaction ids 2 and 3, because bbolt keeps even ids on page 0 and odd ids on page 1.
+  // bbolt keeps an even transaction id on meta page 0, and an odd id on meta page 1.
   meta.writeBigUInt64LE(BigInt(2 + page), META_OFFSETS.transaction);
   meta.writeBigUInt64LE(metaChecksum(meta), META_OFFSETS.checksum);
 }

@@ -13,8 +13,9 @@ import { PAGE_ELEMENT_HEADER_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 export const PAGE_BYTES = 4096;
 
 /**
- * A leaf grows into overflow pages until at most this fraction of it is unused. With single-page leaves, values of 2 KB
- * would waste half of the file.
+ * When the next entry does not fit into a leaf, a new leaf begins only if at most this fraction of the current leaf is
+ * unused. If more is unused, the current leaf gets overflow pages and takes the entry. Without overflow pages, each 2
+ * KB value would occupy a whole page, and half of the file would be wasted.
  */
 const MAX_UNUSED_FRACTION_OF_LEAF = 1 / 32;
 

@@ -11,8 +11,9 @@
  * Members are sorted by id. An empty address means the address in config.ini. The record only tells a restarted
  * frontend where to look for the leader. The authoritative membership is in the Raft log.
  *
- * The file is replaced as a whole. Its state is "starting" from before StartRaft erases the old cluster until the new one
- * has a leader. A frontend that dies in between leaves no cluster: the next StartRaft removes what is left.
+ * The file is replaced as a whole. The StartRaft RPC, which creates a cluster, writes the state "starting" before it
+ * erases the old cluster. It writes "started" once the new cluster has a leader. If the frontend dies in between, there
+ * is no cluster, and the next StartRaft removes the leftover files.
  */
 import { parseJsonOrNull } from "../../base/json-bytes.ts";
 import { RaftKvError } from "../../base/errors.ts";

@@ -29,8 +29,9 @@ import type { ForceNewClusterIntent } from "../../server/lifecycle/model/intent.
 import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
 /**
- * Performs the outstanding steps of --force-new-cluster. `forced` is null if the frontend was started without that
- * flag. The caller must hold the frontend lock. Errors come from findBestSurvivor, forceNewCluster and setServerAside.
+ * Carries out --force-new-cluster. Call it even if the flag is not given (`forced` is null), because an earlier start
+ * may have left the last steps undone. The caller must hold the frontend lock. Errors come from findBestSurvivor,
+ * forceNewCluster and setServerAside.
  */
 export async function runPendingForceNewClusterSteps(
   local: LocalServers,
@@ -94,14 +95,14 @@ async function switchToSurvivorsNewCluster(local: LocalServers, graceMs: number)
   for (const server of running) if (!isMember(server.id)) await local.processes.terminate(server, graceMs);
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
-    // Delete the users file of each former member, or the frontend would verify tokens with the former cluster's key.
-    // No users are lost, because the surviving server has them too.
+    // A former member's users file also holds the former cluster's key for signing tokens. Delete the file, so that the
+    // frontend does not verify tokens with that key. The surviving server still has the users.
     await removeFile(fs, usersPath(stateDirectory, id), "requested");
     const oldFiles = await setServerAside(fs, stateDirectory, id, new Date());
     if (oldFiles !== null) logger.info("a server of the former cluster is set aside", { id, oldFiles });
   }
-  // If cluster.json is missing, do not create it from the survivor's member list, because members may have been added
-  // since. lost-record.ts finds the members from all state files instead.
+  // If cluster.json is missing, do not create it from `survivor.members`, which lacks any members that were added after
+  // --force-new-cluster. lost-record.ts finds the members from all state files instead.
   if (record === null) return;
   await local.saveClusterRecord({
     clusterId,
@@ -110,8 +111,8 @@ async function switchToSurvivorsNewCluster(local: LocalServers, graceMs: number)
 }
 
 /**
- * Returns the identities in the servers' state files. Skips files that are damaged or in format 1. Those cannot be the
- * survivor's, because --force-new-cluster leaves it an intact state file in a newer format.
+ * Returns the identities in the servers' state files, and skips files that are damaged or in format 1. The server on
+ * which --force-new-cluster ran is not skipped, because that operation writes a new state file in a later format.
  */
 async function readIntactIdentities({
   fs,

@@ -68,7 +68,7 @@ export async function replaceCluster(
   try {
     // Kill without a grace period: all servers stop, so there is no leadership to transfer.
     await local.processes.terminateAll(0);
-    // Read the users only now, when no server can change them any more.
+    // The new cluster inherits the users. Read them after the servers have stopped, so that no change is missed.
     users = await loadLatestUsers(fs, stateDirectory);
     if (keepsOldFiles) aside = await prepareDirectoryForOldCluster(fs, stateDirectory, new Date());
     await commitRecord();

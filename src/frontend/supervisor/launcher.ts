@@ -23,7 +23,7 @@ export class LaunchedServer {
   readonly id: MemberId;
   readonly #child: Bun.Subprocess;
   readonly #logPath: string;
-  /** The size of the server's log file before this start, so that errors of earlier runs are not quoted. */
+  /** The size of the server's output file at launch. If the start fails, the error quotes only the output after this offset. */
   readonly #outputFileBytesAtLaunch: number;
 
   constructor(id: MemberId, child: Bun.Subprocess, logPath: string, logStartBytes: number) {

@@ -34,9 +34,11 @@ export async function findClusterWithoutClusterJson(
 }
 
 /**
- * Resolves to the addresses at which a frontend without files looks for a running cluster. Normally these are the
- * addresses of all `ids`. With `onlyOwn`, or if one of those servers belongs to another frontend, the result has only
- * the servers that run in this frontend's state directory.
+ * Resolves to the addresses at which a frontend looks for a running cluster if it finds no cluster on disk. Servers may
+ * still run after their files were deleted.
+ *
+ * Normally the result has the addresses of all `ids`. With `onlyOwn`, or if one of those servers belongs to another
+ * frontend, it has only the servers that were started with this frontend's state directory.
  */
 export async function seedsToProbeForRunningCluster(
   { processes, addressOf, authenticator }: LocalServers,

@@ -3,9 +3,8 @@
  *
  * A process is recognised by its user and its command line: its name is `raftserver<id + 1>`, and its arguments are
  * `--mode server --id <id> --state-dir <absolute path>`. A saved pid or a port cannot identify a server, because other
- * processes may reuse them. Matching command lines also finds servers that an earlier frontend started, that are paused
- * (SIGSTOP), or
- * whose files were deleted.
+ * processes may reuse them. The command line identifies a server even if an earlier frontend started it, if it is
+ * paused (SIGSTOP), or if its files were deleted.
  */
 import { readdir, readFile, stat } from "node:fs/promises";
 import { describeError, errnoOf, RaftKvError } from "../../base/errors.ts";
@@ -146,7 +145,7 @@ async function listProcessesFromProc(): Promise<readonly CommandLine[]> {
   return lines.filter((line) => line !== undefined);
 }
 
-/** Returns a process's command line, or undefined if it has exited or is a zombie, whose command line is empty. */
+/** Returns a process's command line, or undefined if the process has exited. A zombie has an empty command line. */
 async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
   try {
     const command = await readFile(`/proc/${pid}/cmdline`, "utf8");

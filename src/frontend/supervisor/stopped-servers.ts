@@ -16,7 +16,7 @@ export async function serversWithFiles(fs: FileSystem, stateDirectory: string): 
   return [...new Set(names.flatMap((name) => SERVER_FILE_PATTERN.exec(name)?.[1] ?? []).map(Number))];
 }
 
-/** Erases the files of every server in the state directory, logs included. No server may be running. */
+/** Erases the data and the text log of every server in the state directory. All servers must be stopped. */
 export async function eraseServers(fs: FileSystem, stateDirectory: string): Promise<void> {
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     await eraseServer(fs, stateDirectory, id);

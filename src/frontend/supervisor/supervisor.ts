@@ -52,7 +52,10 @@ export interface SupervisorOptions extends Omit<LocalServersOptions, "portReleas
    */
   readonly onClusterChanged: (cluster: Cluster | "changing" | null) => void;
   readonly timings?: Partial<SupervisorTimings>;
-  /** Whether another cluster may be using the servers' ports. If so, only processes of this state directory are adopted. */
+  /**
+   * Whether another cluster may be using the servers' ports. If so, the supervisor takes over a running server only if
+   * that server was started with the supervisor's state directory.
+   */
   readonly sharesMachine?: boolean | undefined;
 }
 
@@ -159,9 +162,11 @@ export class Supervisor {
   }
 
   /**
-   * Starts server `id` with its existing files, unless it is running, and waits until it serves. A new server is
-   * started with --join, and the caller must then add it to the cluster. Resolves to whether a process was started.
-   * Rejects with RaftKvError; a server that misses the deadline keeps running.
+   * Starts server `id` unless it is running, and waits until it serves. A server that has files keeps them. A server
+   * that has no files and is not a member is started with --join, and the caller must add it to the cluster.
+   *
+   * Resolves to whether a process was started. Rejects with RaftKvError. A server that misses the deadline keeps
+   * running.
    */
   startServer(id: MemberId, deadline: Deadline): Promise<boolean> {
     return this.#ensureServing(id, null, deadline);
@@ -288,7 +293,8 @@ export class Supervisor {
 
   /**
    * Waits until server `id` serves, and starts it if it is not running. `launched` is its process if the caller has
-   * just started it. Resolves to whether the process is new. A paused server counts as serving.
+   * just started it. Resolves to whether the process is new. If the server is paused (SIGSTOP), it cannot answer, so
+   * this method resolves without waiting for it.
    */
   async #ensureServing(id: MemberId, launched: LaunchedServer | null, deadline: Deadline): Promise<boolean> {
     const { clusterId } = await this.#runExclusive(async () => this.#requireClusterForLocalServer(id));

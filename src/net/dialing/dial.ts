@@ -80,7 +80,8 @@ export class Dial {
   #dialNextOrFinish(): void {
     const { resolver, clock } = this.#network;
     const lookupWaitMs = this.#needsNoDnsLookup ? 0 : resolver.remainingLookupWaitMs(this.#host);
-    // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
+    // A cached IP address may now belong to another process. If this dial does not verify which member answers, it
+    // would not notice that, so it waits for the DNS lookup.
     const resolved =
       this.#plan.expectedMember === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
     const candidates = this.#needsNoDnsLookup ? [this.#host] : this.#plan.chooseIpsToTry(resolved);
@@ -104,9 +105,10 @@ export class Dial {
   }
 
   /**
-   * Returns whether to keep waiting for DNS. `lookupWaitMs` is Infinity if no address is cached, and then only a lookup
-   * error ends the wait. Errors are ignored for the first NEXT_ADDRESS_DELAY_MS, because they may be left over from an
-   * earlier lookup.
+   * Returns whether to keep waiting for the DNS lookup.
+   * - If addresses are cached, `lookupWaitMs` is the time left to wait.
+   * - If none are cached, `lookupWaitMs` is Infinity, and the dial waits until the resolver reports an error. An error
+   *   in the dial's first NEXT_ADDRESS_DELAY_MS is ignored, because it may be left from an earlier lookup.
    */
   #shouldWaitForDns(lookupWaitMs: number): boolean {
     if (lookupWaitMs < Infinity) return lookupWaitMs > 0;
@@ -162,8 +164,8 @@ export class Dial {
 
   /**
    * Returns an open connection to a process that reported no member identity, as a last resort. That process may be the
-   * expected member, which has no identity while it has no data. It must still receive its cluster's calls, or it could
-   * bootstrap a second cluster.
+   * expected member, which has no identity while it has no data. Incoming Raft messages tell that member that its
+   * cluster exists, and so keep it from bootstrapping a second one.
    */
   #connectionToUnidentifiedPeer(): DialSuccess | undefined {
     return this.#outcomeByIp

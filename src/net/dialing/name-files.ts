@@ -4,7 +4,7 @@ import { isIP } from "node:net";
 import { hostname } from "node:os";
 
 export interface ResolverConfig {
-  /** The lines of `hosts`, with names in lower case. */
+  /** The entries of /etc/hosts, with names in lower case. */
   readonly hosts: readonly { readonly address: string; readonly names: readonly string[] }[];
   /** The name servers from resolv.conf. Never empty. */
   readonly servers: readonly string[];
@@ -54,7 +54,10 @@ export function normalizeHostName(name: string): string {
   return name.toLowerCase().replace(/\.$/, "");
 }
 
-/** Reads a file, and splits each line into words. The read is synchronous, because a slow data disk may block all I/O threads. */
+/**
+ * Reads a file, and splits each line into words. An asynchronous read would need an I/O thread, and all of those may be
+ * stuck on a slow data disk. So this read is synchronous.
+ */
 function readTokenizedLines(path: string): readonly string[][] {
   try {
     return readFileSync(path, "utf8")

@@ -6,8 +6,8 @@
  * probed:
  *
  *   1. A connection gets a PING when a call is unanswered, and when it has been idle.
- *   2. If the PING is unanswered too, all connections to the member get one, and a new connection is dialed.
- *   3. If the member answers there, the connections that are still silent are closed, and their calls can be retried.
+ *   2. If the PING is unanswered too, all connections to the member get a PING, and a new connection is dialed.
+ *   3. If the member answers on the new connection, the silent ones are closed, and their calls can be retried.
  *
  * Example: a PING sent at 0 ms is unanswered at the check at 250 ms, so a new connection is dialed. If that works at
  * once, the check at 500 ms closes the old one. A paused member answers no new connection either, so its old ones stay
@@ -24,8 +24,8 @@ const MAX_PING_TIMEOUT_MS = 1000;
 const MIN_SILENCE_BEFORE_CLOSE_MS = 350;
 const IDLE_PING_INTERVAL_MS = 2000;
 /**
- * If a peer has not confirmed its identity, it is dialed again after this delay. Meanwhile its process may have become
- * a different member, or DNS may have changed.
+ * A process without data reports no member identity, and is dialed again after this delay. By that time it may have
+ * joined a cluster under an unexpected id, or DNS may point elsewhere.
  */
 const REDIAL_UNIDENTIFIED_PEER_AFTER_MS = 400;
 
@@ -45,8 +45,9 @@ export class Peer {
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
   observedIpNotInDns: string | null = null;
   /**
-   * Further IP addresses to try while this member is unreachable. An address is added when a dial to any member fails
-   * there with a TLS error, because it may now belong to this member. The set is cleared when this member answers.
+   * Further IP addresses to try while this member is unreachable. Members can swap IP addresses. A dial then reaches
+   * the wrong member, and fails with a TLS error. It is unknown which member answered, so the address is added to this
+   * set for every unreachable member. The set is cleared when this member answers.
    */
   readonly fallbackIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */
@@ -77,14 +78,15 @@ export class Peer {
     );
   }
 
-  /** Returns the IP address of the last verified connection, or null unless that connection was dialed to `address`. */
+  /** If the last verified connection was dialed to `address`, returns its IP address. If not, returns null. */
   lastIp(address: string): string | null {
     return this.lastVerifiedDial?.connection.address === address ? this.lastVerifiedDial.ip : null;
   }
 
   /**
-   * Returns the IP addresses to dial, best first. Guesses that DNS does not confirm may lead to a different member, so
-   * they are included only if the caller verifies the peer's identity.
+   * Returns the IP addresses to dial, best first. `resolved` comes from DNS. It is followed by addresses at which the
+   * member was seen earlier or is suspected. Those may lead to a different member, so they are included only with
+   * `verifiesIdentity`.
    */
   chooseIpsToTry(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
@@ -191,7 +193,7 @@ export class Peers {
     this.#clock = clock;
   }
 
-  /** Returns the connection state of the member that is expected at `address`, or null if none is. */
+  /** Returns null if no member is registered at `address`. */
   getByAddress(address: string): Peer | null {
     return this.#byAddress.get(address) ?? null;
   }

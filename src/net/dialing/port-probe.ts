@@ -17,7 +17,8 @@ export async function probePort(address: string): Promise<PortState> {
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await tryConnect(ip, port);
-      // Confirm a refusal with a second attempt, because an ARP timeout is also reported as a refused connection.
+      // An ARP lookup that began before this probe may time out during it, which also looks like a refusal. So try
+      // again. A new ARP lookup takes longer to fail than the probe waits, so a second refusal is real.
       return first === "refused" ? tryConnect(ip, port) : first;
     }),
   );

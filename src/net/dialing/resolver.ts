@@ -107,8 +107,8 @@ export class Resolver {
   }
 
   /**
-   * Looks up a host's IP addresses, and returns an empty list if the lookup fails. Use it where a stale address, which
-   * may belong to another machine, would be unsafe.
+   * Waits for a DNS lookup of `host`. If the lookup fails, returns an empty list instead of the cached addresses. Use
+   * it where an outdated address, which may now belong to another machine, would be unsafe.
    */
   async resolveFresh(host: string): Promise<readonly string[]> {
     await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));

@@ -77,8 +77,10 @@ export class SystemNameResolver implements NameLookupBackend {
 }
 
 /**
- * Queries the name servers with staggered starts, and resolves to the first answer with records. "No such name" is
- * accepted at once only if all servers listed earlier have failed. Otherwise those servers get a further LOOKUP_TIMEOUT_MS / 2 to answer.
+ * Queries the name servers with staggered starts, and resolves to the first answer with records.
+ *
+ * If a server answers "no such name", a server listed before it may still know the name. The earlier servers therefore
+ * get another LOOKUP_TIMEOUT_MS / 2 to answer, unless they have all failed already.
  */
 async function queryNameServers(
   { servers }: ResolverConfig,

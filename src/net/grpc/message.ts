@@ -68,7 +68,10 @@ export interface MessageReceiver {
   admits?(byteLength: number): boolean;
 }
 
-/** A message is returned as a view only if it fills this share of its buffer, since a view keeps the whole buffer alive. */
+/**
+ * Returning a message as a subarray of the receive buffer saves a copy, but keeps the whole buffer alive. So a message
+ * is copied unless it takes up at least this fraction of the buffer.
+ */
 const MIN_SHARE_OF_BUFFER_FOR_ZERO_COPY = 7 / 8;
 
 /** Splits the data of an HTTP/2 stream into gRPC messages. */

@@ -28,7 +28,10 @@ export class TlsError extends Error {}
 
 /**
  * Returns a clearer error for a failure of `Bun.connect`, which reports ECONNREFUSED even for an unreachable machine or
- * network. `isSent` is true if the error arrived asynchronously. Only such an error can come from the remote machine.
+ * network.
+ *
+ * Set `isSent` if the error arrived after `Bun.connect` had returned. An earlier error means that no packet was sent,
+ * so it cannot come from the remote machine.
  */
 export function explainConnectError(
   cause: NodeJS.ErrnoException,

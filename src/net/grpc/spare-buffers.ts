@@ -6,7 +6,7 @@
 /** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */
 const MIN_POOLED_BUFFER_BYTES = 1024;
 const MAX_POOL_BYTES = 8 * 1024 * 1024;
-/** The pool is emptied after this time, so that idle servers and unused sizes hold no memory. */
+/** The pool is emptied this long after it receives its first buffer, so that idle servers and unused sizes hold no memory. */
 const POOL_CLEAR_DELAY_MS = 1000;
 
 /** The pooled buffers, keyed by log2 of their size. */

@@ -25,7 +25,10 @@ export const STATUS = {
 /** The trailer with the reason of a GrpcError. */
 export const REASON_TRAILER = "error-reason";
 
-/** The name of a trailer that marks an error as caused by data loss, even though its gRPC status is not DATA_LOSS. */
+/**
+ * A write can be applied although lost data keeps the server from building its response. Clients would read DATA_LOSS
+ * as "not applied", so the call fails with UNAVAILABLE, and this trailer gives the real cause.
+ */
 export const DATA_LOSS_TRAILER = "error-data-loss";
 
 /** The error of a failed gRPC call. A handler throws it to send a specific status and message to the client. */
@@ -61,7 +64,8 @@ export function isDataLoss(error: GrpcError): boolean {
 
 /**
  * Converts an exception from a handler to the call's gRPC error. Returns null for an unexpected exception, which
- * indicates a bug. A corruption error is only converted, because the server was already stopped when it occurred.
+ * indicates a bug. After a corruption error, the caller need not stop the server: the code that found the damage has
+ * done so.
  */
 export function toGrpcErrorOrNull(error: unknown): GrpcError | null {
   if (isCorruptionError(error)) return CORRUPT_MEMBER_ERROR;

@@ -19,7 +19,7 @@ export interface ByteStream extends EventEmitter {
    * if they are served.
    */
   readonly refusal?: string | null;
-  /** The client's verified certificate, or null or absent if the client presented none. */
+  /** The client's verified certificate, if it presented one. */
   readonly certificate?: X509Certificate | null;
   /** Whether both ends are in this process (memory-socket.ts). */
   readonly isInternal?: boolean;

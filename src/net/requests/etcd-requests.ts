@@ -54,7 +54,7 @@ export const TXN_REQUEST_SPEC: RequestSpec<TxnOperation> = {
   keys: toKeyAccess,
 };
 
-/** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
+/** Rate limits count LeaseGrant and LeaseRevoke as writes by the calling user, although these requests name no key. */
 export const LEASE_GRANT_OR_REVOKE_REQUEST_SPEC: RequestSpec<DecodedBySchemaMarker> = {
   keys: () => ({ operation: null }),
 };

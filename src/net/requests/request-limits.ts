@@ -12,15 +12,15 @@ export interface RequestLimits {
   readonly maxBytes: number;
 }
 
-/** etcd's default limits. At cluster version 1 they apply regardless of the configuration. */
+/** etcd's default limits. Configured limits replace them only from cluster version 2 on. */
 export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
   maxOperations: DEFAULT_MAX_TXN_OPS,
   maxBytes: MAX_ETCD_REQUEST_BYTES,
 };
 
 /**
- * Returns the limit on the total number of operations in a transaction and its nested transactions. The default of
- * 4,096 allows one full level of nesting: 64 transactions with 64 operations each.
+ * Returns the limit on the total number of operations in a transaction and its nested transactions. The default is 32 ×
+ * 128 = 4,096, which corresponds to 64 nested transactions with 64 operations each.
  */
 export function maxOperationsWithNesting({ maxOperations }: RequestLimits): number {
   return 32 * Math.max(maxOperations, DEFAULT_MAX_TXN_OPS);

@@ -36,7 +36,8 @@ export const ERROR_WIRE_MAPPINGS: Readonly<Record<ErrorCode, ErrorWireMapping>> 
     status: "deadlineExceeded",
     readFrom: ["deadlineExceeded", "unavailable", "cancelled"],
   },
-  // UNAUTHENTICATED means that the server rejected the whole connection, so the call was not processed.
+  // A server answers every call with UNAUTHENTICATED if it has refused the connection, for example for a bad
+  // certificate. The call was not processed, so a client reads that status as "unavailable".
   unavailable: { wire: "UNAVAILABLE", status: "unavailable", readFrom: ["unauthenticated"] },
   diskFull: { wire: "UNAVAILABLE", status: "unavailable", reason: "noSpace" },
   noCluster: { wire: "NO_CLUSTER", status: "failedPrecondition" },

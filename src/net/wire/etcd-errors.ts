@@ -10,8 +10,8 @@ import { GrpcError, STATUS } from "../grpc/status.ts";
  */
 export type ErrorReason =
   /**
-   * The state machine rejected the command. Earlier attempts had no effect either, because the state machine would
-   * otherwise have recognised this one as a retry.
+   * The state machine rejected the command, so no attempt of this write has taken effect. If an earlier attempt had
+   * succeeded, the state machine would have recognised the retry instead of rejecting it.
    */
   | "verdict"
   | "answerLost"
@@ -40,9 +40,9 @@ export const STANDBY_NOT_LOADED_ERROR_TEXT =
 /**
  * Maps each etcd error text to its gRPC status and `ErrorReason`.
  *
- * The reason "verdict" guarantees that the state machine rejected the write. "request is too large", "corrupt cluster"
- * and "database space exceeded" cannot guarantee that, because a member may also return them before it proposes the
- * write.
+ * An error has the reason "verdict" only if it proves that the state machine rejected the write. "request is too
+ * large", "corrupt cluster" and "database space exceeded" lack that reason, because a member may also return them
+ * before it proposes the write.
  */
 export const ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],
@@ -136,7 +136,7 @@ export function userFacingErrorText(message: string, reason: ErrorReason | null)
 /** The error for a write whose outcome can no longer be determined, because the server that should have answered is gone. */
 export const ANSWER_LOST_ERROR = etcdError("request timed out, possibly due to previous leader failure");
 
-/** Wraps a decoding error in etcd's format. The codecs already use etcd's error texts. */
+/** Converts a decoding error to a gRPC error. The codecs word their errors as etcd does, so the text needs only etcd's prefix. */
 export function argumentError(cause: string | RaftKvError): GrpcError {
   // grpc-go reports malformed protobuf as INTERNAL, so etcd does too.
   const status = cause instanceof MalformedMessage ? STATUS.internal : STATUS.invalidArgument;

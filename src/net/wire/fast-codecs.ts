@@ -28,7 +28,7 @@ export interface FastCodec<M> {
   readonly read: (cursor: MessageCursor) => DecodedMessage<M> | null;
 }
 
-/** The field number of the cluster id, which is the same in every request. */
+/** Every request type uses this field number for the cluster id. */
 const CLUSTER_ID_FIELD = 16;
 /** Messages with more fields than this fall back to MessageCodec. Even a full batch of log entries stays below the limit. */
 const MAX_SCANNED_FIELDS = 2048;
@@ -118,8 +118,8 @@ class MessageFieldScanner {
 const fieldScanner = new MessageFieldScanner();
 
 /**
- * The bit in a mask of expected fields which says that the message may have a cluster id. Bit 0 is free, because no
- * protobuf field has the number 0.
+ * In a mask of expected fields, bit N stands for field number N. No protobuf field has the number 0, so bit 0 means
+ * instead that the message may have a cluster id.
  */
 const MAY_HAVE_CLUSTER_ID_BIT = 1;
 

@@ -35,15 +35,15 @@ type IntegerKind = (typeof INTEGER_KINDS)[number];
 export interface CodecOptions {
   /** How each scalar protobuf type, and "enum", is represented in a decoded message. */
   readonly representationByType: Readonly<Record<string, FieldRepresentation>>;
-  /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
+  /** The maximum number of fields that the decoder accepts in a message. Each element of a repeated field counts. */
   readonly maxFields: number;
   /** Hand-written fast codecs for frequent messages, by full message name. */
   readonly shortcuts?: Readonly<Record<string, object>>;
 }
 
 /**
- * The codec options for raft.proto. Valid messages have at most 5,000 fields. Without `maxFields`, an AppendEntries
- * could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
+ * The codec options for raft.proto. `maxFields` is twice the 5,000 fields that a valid message can have. Without the
+ * limit, an AppendEntries could hold 8 million empty entries, and decoding each million would take 0.7 s and 370 MB.
  */
 export const RAFT_PROTO_CODEC_OPTIONS: CodecOptions = {
   representationByType: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
@@ -136,7 +136,7 @@ export class MessageCodec<M extends object = object> {
     return writer.toChain();
   }
 
-  /** Decodes a message, or throws if it is malformed. Long bytes fields remain views of `bytes`. */
+  /** Decodes a message, or throws if it is malformed. Large binary fields are not copied: they share memory with the input. */
   decode(bytes: Buffer): M {
     const usual = this.#fastCodec?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
     return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : (usual as M);
@@ -270,8 +270,8 @@ function buildFieldDescriptor(field: protobuf.Field, options: CodecOptions): Fie
   if (field.getOption(DECODE_AS_CURSOR_FIELD_OPTION) === true) kind = "cursor";
   assert(kind !== undefined, `${field.fullName} has an unsupported type`);
   const hasLength = !INTEGER_KINDS.includes(kind as IntegerKind);
-  // Packed repeated fields are not supported. The only one is `filters` of a watch request, which servers decode by
-  // hand.
+  // This codec does not support packed repeated fields. A watch request's `filters` is packed, but is let through here
+  // because servers decode it without this codec.
   assert(hasLength || !field.repeated || field.name === "filters", `${field.fullName} is a packed list`);
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : DEFAULT_VALUES[kind];

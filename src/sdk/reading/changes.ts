@@ -119,8 +119,8 @@ async function* pastChanges<Value>(
       { ...request, cursor },
       connection.newTimeBudget(options),
     );
-    // Detect whether the cluster behind a frontend has been replaced. A history page carries no cluster id, so make an
-    // extra call whose response does.
+    // The connection detects a replaced cluster by the cluster id in each response, but a history page carries no id.
+    // This extra call exists only to trigger that check.
     await connection.read(RPCS.members, {}, connection.newTimeBudget(options));
     if (page.partial) throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {

@@ -4,7 +4,8 @@
  * both loops is called a session. If the cluster is restored, a new session lists the keys again.
  *
  * Example: the map is at revision 40, and a linearizable read begun at 12:00:00 returns revision 45. Once the watch
- * reaches 45, the map has every write acknowledged before 12:00:00, so `isInTouch` holds until 12:00:05.
+ * reaches 45, the map has every write acknowledged before 12:00:00. A mirror may lag by five seconds
+ * (MAX_STALENESS_MS), so it reports itself as up to date (`isInTouch`) until 12:00:05.
  */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
@@ -36,14 +37,14 @@ import { MirrorEntries } from "./replica.ts";
 
 const FRESHNESS_POLL_MS = 1000;
 /**
- * How long a mirror counts as up to date (`isInTouch`) after a successful check. It is long enough for the next check
- * and a leader election.
+ * How long `isInTouch` stays true after a poll of the store's revision has shown the local copy to be up to date. It
+ * leaves time for the next poll and a leader election.
  */
 const MAX_STALENESS_MS = 5000;
 const RETRY_BACKOFF: Backoff = { firstMs: 10, maxMs: 1000 };
 const DELAY_BEFORE_RESYNC_MS = 100;
 const PROGRESS_REQUEST_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
-/** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
+/** How many times `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_INITIAL_LIST_ATTEMPTS = 10;
 /**
  * `#advanceRevisionIfKeysUnchanged` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
@@ -65,7 +66,7 @@ const INFINITELY_LONG_AGO: DualClockTime = { monotonicMs: -Infinity, wallMs: -In
 /** The entries from one listing of the keys, updated by the watch that follows it. */
 interface StagedCache<Value> {
   readonly replica: MirrorEntries<Value>;
-  /** The last revision whose changes are all staged in `replica`. */
+  /** `replica` has received all changes up to this revision. Readers see them only after `#publishStagedChanges`. */
   revision: number;
 }
 
@@ -90,7 +91,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #revisionInCurrentCluster = 0;
   #error: KvError | undefined;
   #watch: ResumingWatch | null = null;
-  /** The map has every write that was acknowledged before this moment. */
+  /** The mirror is known to have every write that was acknowledged before the time stored here. */
   #lastKnownFreshAt = INFINITELY_LONG_AGO;
   #stalenessTimer: ReturnType<typeof setTimeout> | undefined;
   /** The status that the listeners were last notified of. */
@@ -312,8 +313,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * keep seeing the last fully valid revision.
    */
   #publishStagedChanges({ replica, revision }: StagedCache<Value>): void {
-    // Never go back to an older revision. `#advanceRevisionIfKeysUnchanged` can move the mirror ahead of the watch, which may
-    // then still deliver older events for keys that were created and deleted again.
+    // Never go back to an older revision. Example: a key is created at revision 41 and deleted at 42.
+    // `#advanceRevisionIfKeysUnchanged` sees no difference, and moves the mirror from 40 to 42. The watch may deliver
+    // revision 41 only afterwards.
     if (this.#currentSyncController.signal.aborted || revision < this.#revisionInCurrentCluster) return;
     this.#setError(
       this.#onInvalid === undefined ? replica.decodingErrorsByKey.values().next().value : undefined,
@@ -417,7 +419,10 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#isRequestingWatchProgress = false;
   }
 
-  /** Advances the map to the store's revision without the watch, if a range read shows that no key was changed or deleted. */
+  /**
+   * Checks with a range read whether any mirrored key was changed or deleted. If none was, advances the mirror to the
+   * store's revision, instead of waiting for the watch to report that revision.
+   */
   async #advanceRevisionIfKeysUnchanged(): Promise<void> {
     const before = this.#revisionInCurrentCluster;
     const startMs = performance.now();
@@ -428,7 +433,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
       this.#connection.newTimeBudget(this.#callOptions),
     );
     const pauseMs = (performance.now() - startMs) * PAUSE_MS_PER_MS_OF_SCAN;
-    // The pause is capped, because the scan's duration may include an outage.
+    // Cap the delay before the next scan. This scan may have been slow only because the cluster was unreachable.
     this.#nextScanForChangesAtMs = performance.now() + Math.min(MAX_STALENESS_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#cache.totalKeyCount;
     if (

@@ -33,8 +33,8 @@ export class MirrorEntries<Value> {
         this.decodingErrorsByKey.set(key, error);
         this.#onInvalid(error);
       }
-      // If readers never saw the deleted key, just drop its staged change. Otherwise the deletions of short-lived keys
-      // would pile up while an invalid value blocks publishing.
+      // Changes wait in `#stagedChanges` until readers may see them, which can take long while some value is invalid.
+      // If a key is created and deleted during that wait, forget it, so that short-lived keys do not pile up.
       if (value === STAGED_DELETION && !this.entries.has(key)) this.#stagedChanges.delete(key);
       else this.#stagedChanges.set(key, value);
     }

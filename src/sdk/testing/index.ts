@@ -31,7 +31,7 @@ export interface ClusterOptions {
 export interface TestCluster extends AsyncDisposable {
   /** "127.0.0.1:PORT" of each member. A restart does not change it. */
   readonly endpoints: readonly string[];
-  /** Waits for a leader, and resolves to its index. Rejects unless a majority of the members is running. */
+  /** Waits for a leader, and resolves to its index in `endpoints`. Rejects unless a majority of the members is running. */
   leader(): Promise<number>;
   /** Kills the leader, and resolves to its index. Does not wait for a new leader. */
   killLeader(): Promise<number>;
@@ -106,8 +106,9 @@ class Cluster implements TestCluster {
 
   async start(count: number): Promise<void> {
     // The package's launcher compiles the executable on its first run. Run the launcher now, so that compiling does not
-    // count towards the members' startup timeout. Its stop signal is SIGTERM, so that it can clean up. A failure is
-    // ignored here, because starting the members reports it again.
+    // count towards the members' startup timeout. If the sandbox has to stop the launcher, it sends SIGTERM, which lets
+    // the launcher clean up an unfinished build. A failure is ignored here, because starting the members reports it
+    // again.
     if (this.#executable === packagedExecutablePath())
       await this.#sandbox.spawn("compile", [this.#executable, "version"], "TERM").waitForExit();
     for (let index = 0; index < count; index += 1) this.#members.push(await newMember(this.#sandbox, index));
@@ -217,8 +218,8 @@ function isRunning({ child, isPaused }: TestMember): boolean {
 }
 
 /**
- * Resolves to whether the member is the leader. A member that was paused may wrongly believe that it still leads. The
- * linearizable read in `isReady` makes it notice, so it is asked again afterwards.
+ * Resolves to whether the member is the leader. A member that was paused may not know that it has been replaced. The
+ * linearizable read in `isReady` forces it to contact the other members, so only its second answer is reliable.
  */
 async function isConfirmedLeader(member: TestMember): Promise<boolean> {
   return (

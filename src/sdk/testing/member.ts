@@ -66,8 +66,8 @@ export async function reportsItselfLeader(member: TestMember): Promise<boolean> 
 }
 
 /**
- * Resolves to the HTTP response, or to null unless its status is 200. It uses a raw socket to bypass HTTP_PROXY and
- * HTTP mocks.
+ * Resolves to the HTTP response if its status is 200, and to null in all other cases. It uses a raw socket to bypass
+ * HTTP_PROXY and HTTP mocks.
  */
 function get({ metricsPort }: TestMember, path: string): Promise<string | null> {
   return new Promise((resolve) => {

@@ -1,4 +1,4 @@
-/** Free ports that stay reserved while the member that uses them is down. */
+/** Finds unused ports for test members, and keeps each port reserved even while its member is down. */
 import { randomInt } from "node:crypto";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";

@@ -1,6 +1,6 @@
 /**
- * A snapshot file has the state at one position of the log (Raft §7). From cluster version 2 on it is a checkpoint: it names
- * the value segments that have the keys. Its lines are text records (text-record.ts):
+ * A snapshot file stores the state machine as of one log position (Raft §7). From cluster version 2 on it is a
+ * checkpoint: it lists the segments that hold the keys. Its lines are text records (text-record.ts):
  *
  *   <crc> {"format":4,"clusterId":"…","position":{"index":812,"term":7},"configuration":[…]}
  *   <crc> {"retryCapacity":65536}                   the state in sections, as in kv/state/kv-state.ts
@@ -8,8 +8,9 @@
  *   …
  *   <crc> {"end":{"sections":5,"checksum":"<CRC-32 of all lines before this one>"}}
  *
- * A snapshot is complete and durable before the state file names it. It therefore cannot have a torn write, and any
- * damage makes the whole file invalid. The checksum in the last line detects missing, repeated or swapped lines.
+ * A snapshot is put to use only after it is complete and durable, so a crash cannot leave a half-written snapshot in
+ * use. Any damage therefore makes the whole file invalid. The checksum in the last line detects missing, repeated or
+ * swapped lines.
  */
 import { crc32 } from "node:zlib";
 
@@ -238,7 +239,7 @@ export async function* readLinesWithOffsets(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ readonly offset: number; readonly line: Buffer }> {
   let offset = 0;
-  /** The chunks of the current line so far. They are concatenated at its end, to avoid repeated copying. */
+  /** The pieces of the current line. They are joined only when the line is complete, to avoid repeated copying. */
   let pieces: Buffer[] = [];
   let length = 0;
   for await (const bytes of chunks) {

@@ -14,7 +14,7 @@ import { ValueReadIoError } from "../../kv/damaged-values.ts";
 const KEYS_CHUNK_BYTES = 128 * 1024;
 export const SEGMENT_CHUNK_BYTES = 1024 * 1024;
 
-/** The bytes of a file from `start` on. */
+/** An open file, and the offset `start` at which the data to read begins. */
 export interface FileFromOffset {
   readonly path: string;
   readonly file: ReadableFile;

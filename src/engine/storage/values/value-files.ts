@@ -61,7 +61,10 @@ export class ValueFiles {
    * aside, not deleted.
    */
   readonly #segmentsWithLostValues = new Set<number>();
-  /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
+  /**
+   * The numbers of damaged segments that the store no longer uses. They still count for `hasDamage`, because the state
+   * file lists them until the next checkpoint.
+   */
   readonly #damagedSegmentNumbers = new Set<number>();
   /** The sizes of closed segments whose files are not deleted yet, by segment number. */
   readonly #closedSegmentSizes = new Map<number, Record<SegmentPart, number>>();
@@ -73,8 +76,10 @@ export class ValueFiles {
   #queueTail: Promise<unknown> = Promise.resolve();
 
   /**
-   * `named` holds the segments that the state file lists. The directory must contain no other segments. `setAside` may
-   * be null if the store never garbage-collects segments.
+   * `named` holds the segments that the state file lists. The directory must contain no other segments.
+   *
+   * If garbage collection cannot copy a damaged value out of a segment, the segment's files are passed to `setAside`
+   * instead of being deleted. `setAside` may be null if the store never collects garbage.
    */
   constructor(
     fs: FileSystem,
@@ -230,7 +235,10 @@ export class ValueFiles {
     return result;
   }
 
-  /** Writes a segment's full buffers to its files. With `info`, also writes partly filled buffers, up to the sizes in `info`. */
+  /**
+   * Writes a segment's full buffers to its files. A checkpoint passes `info`, the file sizes that it will record.
+   * Partly filled buffers are then written too, up to those sizes.
+   */
   async #writeSegmentBuffers(segment: KeyValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
     let segmentFiles = this.#segmentFiles.get(segment);
     if (segmentFiles === undefined) {
@@ -312,8 +320,8 @@ export class ValueFiles {
   }
 
   /**
-   * Passes a segment's file to `ReplacedFiles`, which decides when to delete it. A file that no store has used is
-   * deleted at once.
+   * Passes a segment's file to `ReplacedFiles`, which decides when to delete it. If the segment never became part of a
+   * store, the file is deleted at once.
    */
   #discardSegmentFile(number: number, part: SegmentPart): Promise<void> {
     const path = this.pathOf(number, part);
@@ -341,9 +349,10 @@ export class ValueFiles {
 }
 
 /**
- * Resolves to whether a values file matches its whole-file checksum, which means that it is unchanged since it was
- * written. If such a file has a damaged value, the damage happened before the value was written to it. The file never
- * held the correct bytes, so the caller need not keep it for recovery.
+ * Resolves to whether a values file is unchanged since it was written, according to its whole-file checksum.
+ *
+ * An unchanged file can still contain a value that was already damaged when it was written. The file never held the
+ * correct bytes of that value, so the caller need not keep it for recovery.
  */
 async function isValuesFileIntact({ values }: KeyValueSegment, part: FileFromOffset): Promise<boolean> {
   return (await tryRead(() => verifyPart(part, values))).kind === "intact";

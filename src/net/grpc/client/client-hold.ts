@@ -5,7 +5,7 @@ import { isConnectionRefusedError } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
- * How an idle connection ended.
+ * Why an idle connection ended, or why it could not be opened.
  * - "closed": it ended after the server had responded.
  * - "refused": nothing listens on the port, or the connection closed before any response. A proxy does that when its
  *   backend is down.

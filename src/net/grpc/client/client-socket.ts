@@ -58,7 +58,7 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
   const { host, port } = hostAndPortToDial(address, ip);
   const certified = expectedCertificateHost(address);
   const options = {
-    // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
+    // Bun's types omit the option `secureContext`, but it works: Bun's own `node:tls` module uses it.
     secureContext: tls.credentials.context.context,
     ALPNProtocols: ALPN_PROTOCOLS,
     // SNI does not allow IP addresses.
@@ -93,9 +93,8 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
   return {
     handshake(socket, isAccepted, error) {
-      // If the connection was lost during the handshake, `isAccepted` is false and `error` is null or a reset. A host
-      // name mismatch also makes `isAccepted` false, but sets a different error, and goes on to the certificate check
-      // below.
+      // A false `isAccepted` with no error or a reset means that the connection was lost during the handshake.
+      // `isAccepted` is also false for a host name mismatch, which `serverCertificateError` handles below.
       if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
       if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
       const refusal = serverCertificateError(
@@ -132,15 +131,18 @@ export function serverCertificateError(
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return `the certificate does not match ${host}: ${describeValidHosts(leaf)}`;
-  // `error` is set if the TLS library rejected the certificate, so that only `verifiedChain` has accepted it. The
-  // common name cannot be trusted then, because `verifiedChain` does not check it against the CAs' name constraints.
-  // `checkServerIdentity` may have matched just the common name, so also require a matching subject alternative name.
+  // If `error` is set, the TLS library rejected the certificate and `verifiedChain` overruled it. In that case nothing
+  // has checked the common name against the CAs' name constraints. `checkServerIdentity` may have matched only the
+  // common name, so also require a matching subject alternative name.
   if (error !== null && !isForHost(leaf, host))
     return `the certificate lacks the alternative name ${host}: ${describeValidHosts(leaf)}`;
   return allowedNamesViolation(leaf, tls.allowedNames) ?? tls.revoked?.revocationError(chain) ?? null;
 }
 
-/** Replaces "localhost" by 127.0.0.1. Otherwise a client could reach another local user's process on the same port of ::1. */
+/**
+ * Replaces "localhost" with 127.0.0.1. The name may also resolve to ::1. If the server listens only on 127.0.0.1, any
+ * local user could listen on the same port of ::1 and receive the client's calls.
+ */
 export function localhostToIpv4(address: string): string {
   return address.replace(/^localhost:/, "127.0.0.1:");
 }

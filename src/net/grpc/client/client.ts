@@ -17,8 +17,8 @@ export interface GrpcClientOptions extends GrpcConnectionSettings {
 }
 
 /**
- * The timeout until the server's first frame. It is short because, after a network outage, a new dial is faster than
- * TCP's retransmissions at 1, 3 and 7 s. It doubles after each failure, to allow for busy servers.
+ * How long a dial waits for the server's first frame. The timeout is short because, after a network outage, a new dial
+ * is faster than TCP's retransmissions at 1, 3 and 7 s. It doubles after each failure, to allow for busy servers.
  */
 const CONNECT_TIMEOUT_BACKOFF: Backoff = { firstMs: 1000, maxMs: 4000 };
 

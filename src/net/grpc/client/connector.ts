@@ -23,7 +23,7 @@ export interface ConnectionOwner {
   readonly onStreamFreed: () => void;
   /** Called when the connection stops accepting new calls. */
   readonly onDraining: () => void;
-  /** Called when a multiplexed call times out. */
+  /** Called when a call times out on the HTTP/2 stream that many calls share (../multiplexing.ts). */
   readonly onCallTimeout: (sentAtMs: number) => void;
 }
 

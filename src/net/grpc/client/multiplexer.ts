@@ -40,14 +40,14 @@ export class Multiplexer implements ResponseHandler {
   #isIdle = false;
   #nextId = 0;
   /**
-   * The deadline timer that all pending calls share. It fires no later than the earliest deadline, and keeps running
-   * when a call completes.
+   * One timer for the deadlines of all pending calls. It fires no later than the earliest deadline. It is not reset
+   * when a call completes, so it may fire when no call is due.
    */
   #deadlineTimer: ReturnType<typeof setTimeout> | undefined;
   #timerFiresAtMs = Infinity;
 
   /**
-   * Opens the stream that the multiplexed calls share, so `connection.canOpenStream` must be true. When a call times out,
+   * Opens the stream that the multiplexed calls share. Requires `connection.canOpenStream`. When a call times out,
    * `onTimeout` is called before the call's `done`.
    */
   constructor(

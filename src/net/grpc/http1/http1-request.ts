@@ -54,7 +54,7 @@ export class RequestReader {
   /** The estimated memory that the request occupies so far, in bytes. */
   estimatedMemoryBytes = 0;
   #state: ParserState = "head";
-  /** The bytes received so far of an incomplete header section or line. */
+  /** The beginning of a header section or line whose end has not arrived yet. */
   #partialLine = EMPTY_BUFFER;
   #chunks: Buffer[] = [];
   #declaredBodyBytesSoFar = 0;

@@ -23,8 +23,8 @@ export interface HttpRequest {
   readonly exchange: BodySink;
   /**
    * Calls `listener` if the client half-closes the connection before the response is complete, or has already done so.
-   * Only HTTP/1 requests have this hook, because HTTP/1 cannot distinguish a client that has disconnected from one that
-   * has only finished sending.
+   * In HTTP/1, a half-close can mean that the client is gone, or only that it has finished sending. This hook lets the
+   * handler decide whether to cancel its work. HTTP/2 requests do not have it.
    */
   readonly onHangUp?: (listener: () => void) => void;
   /** Charges `bytes` to this request's memory account, or releases them if negative. */
@@ -53,7 +53,7 @@ export interface Http1Options {
   readonly memory: MemoryAccount;
   readonly handleRequest: HttpHandler;
   readonly maxBodyBytes: number;
-  /** Schedules the connection to close after `delayMs`, replacing any earlier timeout. Null only cancels the timeout. */
+  /** Cancels any scheduled close. Unless `delayMs` is null, schedules the connection to close after that delay. */
   readonly setCloseTimeout: (delayMs: number | null) => void;
 }
 

@@ -81,8 +81,8 @@ export class Http2Connection implements StreamOwner {
     this.#socket = socket;
     this.#options = options;
     this.#streams = new StreamTable(isClient);
-    // A connection that uses too much memory is closed with NO_ERROR. With ENHANCE_YOUR_CALM, clients would wrongly
-    // assume that none of their calls had been processed.
+    // A connection that uses too much memory is closed with NO_ERROR. Clients would read ENHANCE_YOUR_CALM as a refusal
+    // of their calls, although some of the calls may have been processed.
     this.memory = options.memory.openAccount((reason) => this.#drop(ERROR_CODE.none, reason));
     this.outbox = new Outbox(socket, this.#peerSettings, this.memory, options.turns ?? null, {
       onStreamEndSent: (stream) => this.#onLocalEnd(stream),

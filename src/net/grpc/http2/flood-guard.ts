@@ -14,7 +14,10 @@ const MAX_USELESS_FRAMES_PER_SECOND = 10_000;
  */
 const USELESS_FRAMES_ALLOWED_PER_SEND = 4;
 
-/** Updating this many streams counts as one frame towards the flood limit, because it takes about as long. */
+/**
+ * A SETTINGS frame that changes the initial window size updates the window of every stream. Updating this many streams
+ * takes about as long as handling one frame, so it counts as one frame towards the flood limit.
+ */
 const STREAM_UPDATES_CHARGED_AS_ONE_FRAME = 16;
 
 /** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */

@@ -3,8 +3,8 @@ import { MemorySemaphore, ClientMemoryQuota } from "./memory-semaphore.ts";
 const MEBIBYTE = 1024 * 1024;
 
 /**
- * How long a memory reservation can block other clients when its own client stops sending or reading in the middle of a
- * message.
+ * A client that stops sending or reading in the middle of a message still holds its memory reservation. This timeout
+ * limits how long other clients have to wait for that memory.
  */
 const GRANTED_RESERVATION_TIMEOUT_MS = 500;
 
@@ -17,15 +17,18 @@ const GRANTED_RESERVATION_TIMEOUT_MS = 500;
  */
 export class MemoryBudget {
   /**
-   * Limits the memory of large requests that are still being received. Without the limit, clients interleave their
-   * uploads, so 60 writes of 1 MiB can complete at the same moment. Such a burst keeps a leader busy long enough to
-   * lose its leadership.
+   * Limits the memory of large requests that are still being received. Without the limit, all uploads would progress
+   * side by side, so 60 writes of 1 MiB could complete at the same moment. That burst would keep a leader busy long
+   * enough to lose its leadership.
    */
   readonly requestMemory: MemorySemaphore;
-  /** Memory for requests whose handlers are running. The limit is low, because a new write has to wait behind all of them. */
+  /**
+   * Memory for requests whose handlers are running. Writes are replicated in order, so a new write waits for all writes
+   * admitted before it. A low limit keeps that wait short.
+   */
   readonly handlerMemory = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, perClientBytes: 4 * MEBIBYTE });
   readonly responseMemory: MemorySemaphore;
-  /** Memory for decompressed requests, whose size flow control does not bound. */
+  /** Memory for decompressed requests. Flow control limits only their compressed size. */
   readonly decompressionMemory = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
     perClientBytes: 4 * MEBIBYTE,

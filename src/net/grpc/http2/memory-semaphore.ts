@@ -26,7 +26,8 @@ export interface SemaphoreLimits {
  * A fair semaphore of bytes. Clients reserve memory before they use it, and waiting clients are served round-robin.
  *
  * Example: the limits are 8 MiB in total and 4 MiB per client, and A and B hold 4 MiB each. C waits for 1 MiB until one
- * of them releases memory. D gets 10 KiB at once, because small reservations bypass the queue.
+ * of them releases memory. D gets 10 KiB at once, because small reservations bypass the queue, and may exceed the total
+ * limit up to OVERCOMMIT_FACTOR.
  */
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
@@ -88,7 +89,10 @@ export class ClientMemoryQuota {
     this.semaphore = semaphore;
   }
 
-  /** Reserves `bytes`. `onGranted` is called only if the reservation is not granted immediately. */
+  /**
+   * Reserves `bytes`. If the reservation has to wait, `onGranted` is called when the wait ends. If it is granted at
+   * once, the result has `isGranted` set, and there is no callback.
+   */
   reserve(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = new MemoryReservation(this, bytes);
     const { reservedBytes, waitingClients, limits } = this.semaphore;
@@ -224,8 +228,9 @@ export class MemoryReservation {
   }
 
   /**
-   * Runs once per `reservationTimeoutMs`. Releases the reservation if its client has stopped reading. A reservation
-   * that survives two checks stops counting against `totalBytes`.
+   * Runs once per `reservationTimeoutMs`, so that a slow client cannot block other clients for long. Releases the
+   * reservation if its client has stopped reading. If the reservation is still held at the second check, it stops
+   * counting against `totalBytes`, and counts only against its own client's limit.
    */
   releaseOrExemptIfTimedOut(): void {
     if (this.hasClientStoppedReading?.() === true) this.release();

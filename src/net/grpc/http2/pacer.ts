@@ -24,8 +24,8 @@
  */
 
 /**
- * The target transmission time of one burst, a run of DATA frames followed by a PING. Raft heartbeats on the same link
- * queue behind a burst for about this long.
+ * A burst is a run of DATA frames followed by a PING. Sending one burst should take this long. Raft heartbeats on the
+ * same link wait behind a burst for about the same time.
  */
 const TARGET_BURST_MS = 40;
 const MIN_BURST_BYTES = 2 * 1024;
@@ -37,12 +37,12 @@ const INITIAL_PACING_WINDOW_BYTES = 8 * 1024;
  */
 const WINDOW_RESET_AFTER_IDLE_MS = 1000;
 
-/** How long a measured round-trip time stays valid before another PING is sent to measure it. */
+/** The round-trip time is measured again only if the last measurement is at least this old. */
 const RTT_PROBE_INTERVAL_MS = 2000;
 
 /**
- * A PING ack counts as late if it takes at least 1.25 round trips plus this margin. Late acks trigger round-trip
- * measurements, which pause the data, so a smaller margin would cause needless pauses.
+ * A PING ack counts as late if it takes at least 1.25 round trips plus this margin. After a late ack, the pacer stops
+ * sending DATA frames while it measures the round-trip time again. A smaller margin would cause needless stops.
  */
 const LATE_ACK_MARGIN_MS = 0.75 * TARGET_BURST_MS;
 

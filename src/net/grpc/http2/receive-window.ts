@@ -36,7 +36,10 @@ const THROTTLED_STREAM_WINDOW_BYTES = 1024;
 const THROTTLE_AT_MEMORY_BYTES = 4 * 1024 * 1024;
 const THROTTLE_AT_MEMORY_BYTES_IF_SCARCE = 128 * 1024;
 
-/** The baseline memory of an open stream, which smaller windows cannot reduce. */
+/**
+ * The fixed memory cost of an open stream. Shrinking the windows would not reduce it, so it is ignored when deciding
+ * whether to shrink them.
+ */
 const STREAM_BASELINE_MEMORY_BYTES = 2048;
 
 /** Smaller reservations are rounded up to this size, so that a quota cannot be split into thousands of tiny reservations. */
@@ -76,8 +79,8 @@ export class ReceiveWindow {
   }
 
   /**
-   * Accounts for an incoming DATA frame before it is handled, and adjusts the windows. A new connection calls this with
-   * 0 to announce its initial window.
+   * Accounts for an incoming DATA frame before it is handled, and adjusts the windows. It is also called with a
+   * `byteLength` of 0 when the connection opens, to send the initial window to the peer.
    */
   onDataReceived(byteLength: number): void {
     const isTrusted = this.#isClient || this.#memory.isHighPriorityConnection;

@@ -6,8 +6,10 @@ const MIN_CAPACITY_BYTES = 256;
 
 /**
  * Splits a byte stream into records: HTTP/2 frames or gRPC messages. Each record begins with a fixed-size header that
- * gives its length. The length is not trusted for allocation unless memory was reserved: a partial record's buffer
- * grows to at most twice the bytes received.
+ * gives its length.
+ *
+ * A peer could announce a huge length and send nothing. So the full length is allocated at once only if memory was
+ * reserved for it. Without a reservation, the buffer grows to at most twice the bytes received.
  */
 export abstract class LengthPrefixedRecordReader {
   readonly #headerSizeBytes: number;

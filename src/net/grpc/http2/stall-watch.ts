@@ -25,15 +25,15 @@ const CHECK_INTERVAL_MS = 10;
 const MAX_CHECKS_WITHOUT_PING_ACK = 100;
 
 /**
- * The fraction of the server's memory budget that one stalled connection may reserve. It is enough for HAProxy's 100
- * streams with 1.5 MiB each.
+ * Each stall doubles the memory that a connection may reserve, up to this fraction of the server's budget. That is
+ * enough for HAProxy to send 100 requests of 1.5 MiB on one connection.
  */
 const MAX_CONNECTION_MEMORY_FRACTION = 3 / 8;
 
 /**
- * A deadlocked connection may exceed its normal memory limit only while the excess of all other connections totals less
- * than this fraction of the budget. Otherwise the budget could be spread over so many connections that none had enough
- * to finish its uploads.
+ * A stalled connection gets memory beyond the normal limits. It gets none while the other connections together hold
+ * this fraction of the budget beyond those limits. Without this rule, the budget could be spread over so many
+ * connections that none had enough to finish its uploads.
  */
 const MAX_BUDGET_SHARE_EXEMPT_FOR_OTHERS = 1 / 4;
 
@@ -73,7 +73,10 @@ export class UploadDeadlockBreaker {
     this.#outbox = outbox;
   }
 
-  /** Resets the raised memory allowance if the connection has no reservations left. Called before a request reserves memory. */
+  /**
+   * A stall raises the connection's memory limit. This method restores the normal limit if the connection has no
+   * reservations left. Called before a request reserves memory.
+   */
   resetRaisedMemoryLimitIfIdle(): void {
     if (this.#clientQuota.reservedBytes === 0) this.#bytesReservableWithoutWaiting = 0;
   }
@@ -151,8 +154,8 @@ export class UploadDeadlockBreaker {
     );
     this.#grantMemoryBeyondQuota(true);
     if (this.#hasProgressSinceCheck) return;
-    // Postpone refusing the waiting requests while other connections' reservations are changing, because they may soon
-    // free enough memory.
+    // While other connections' reservations keep changing, their uploads may soon finish and free memory. Restart the
+    // countdown after which the waiting requests are refused.
     if (
       reservedBytes < this.#bytesReservableWithoutWaiting &&
       semaphore.bytesExemptFromTotalLimit !== silence.lastBytesExemptFromTotalLimit

@@ -71,8 +71,8 @@ export class StreamTable {
   }
 
   /**
-   * Removes a closed stream. If its handler is still running, the stream counts against the limit until
-   * `onHandlerFinishedAfterClose` is called.
+   * Removes a closed stream. If its handler is still running, the stream counts against the maximum number of
+   * concurrent streams until `onHandlerFinishedAfterClose` is called.
    */
   remove(stream: Stream): void {
     if (this.#openStreams[0] === stream) this.#openStreams.shift();

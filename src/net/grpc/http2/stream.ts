@@ -62,7 +62,7 @@ export interface TrafficCounters {
   receivedBytes: number;
 }
 
-/** Counters of complete messages, which several streams may share. */
+/** Counts complete messages. Several streams may add to the same counters. */
 export interface MessageCounts {
   sent: number;
   received: number;

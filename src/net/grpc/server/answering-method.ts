@@ -1,6 +1,6 @@
 /**
- * Serves streams in which each request gets one response. Such streams often carry only one request, for which the
- * general `streaming` handler has too much overhead.
+ * Serves streams in which each request gets one response. These streams often carry only one request, and the general
+ * `streamingMethod` has too much overhead for so short a stream.
  */
 import { frameMessage } from "../message.ts";
 import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";

@@ -70,12 +70,13 @@ export class CallMemory {
   }
 
   /**
-   * Reserves `bytes` for a proxied response until the call closes. Returns false if the caller must wait with
-   * `waitForResponseMemory`.
+   * Updates both memory reservations of a proxied call:
+   * - The response's reservation becomes `bytes`, and lasts until the call closes.
+   * - The handler's reservation becomes the call's overhead plus `keptBytes`, the data that the handler still holds,
+   *   such as the request. From now on it counts only against this client's limit, so a slow reader does not block
+   *   other clients.
    *
-   * Also resizes the handler's reservation to the call's overhead plus `keptBytes`, the data that the handler still
-   * holds, such as the request. That reservation then counts only against this client's limit, so that a client that
-   * reads slowly does not block other clients.
+   * Returns false if the response's reservation is not granted yet. The caller must then use `waitForResponseMemory`.
    */
   reserveForProxiedResponse(bytes: number, keptBytes: number): boolean {
     if (this.#hasCallEnded) return false;
@@ -106,8 +107,8 @@ export class CallMemory {
     const { unsentBytes, keepsOutboundMemoryUntilClose } = this.#stream;
     if (unsentBytes === 0 || hasLongMessage || keepsOutboundMemoryUntilClose)
       return this.releaseHandlerMemory();
-    // Count the unread response against this client's limit, so that a client that stops reading cannot keep starting
-    // calls.
+    // The unread response counts against this client's own limit, but not against the limit that all clients share. A
+    // client that stops reading therefore blocks only its own new calls.
     this.#memoryReservedForHandler?.exemptFromTotalLimit();
     this.#memoryReservedForHandler?.resize(unsentBytes);
   }

@@ -1,8 +1,8 @@
-/** Per-call data shared by the pipeline stages and by metrics. A timestamp is 0 until its event happens. */
+/** Per-call data that the steps of api/calls/pipeline.ts and the metrics share. A timestamp of 0 means "not yet". */
 export class CallRecord {
   /** The request of a single-request call. It is kept from its arrival until `ServerCall.onEnded` has returned. */
   request: Buffer | null = null;
-  /** The request, once a stage has decoded it. It is kept as long as `request`. */
+  /** The decoded form of `request`, or null if it has not been decoded yet. It is kept as long as `request`. */
   decodedRequest: unknown = null;
   /** The error code of a failure that is reported in the response body rather than in the gRPC status. */
   replyError: string | null = null;

@@ -9,8 +9,10 @@ import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
- * The kind of caller on a connection that was accepted beyond the connection limit. Such a connection serves only
- * members and health checks ("probe"). A member's connection is never evicted.
+ * The kind of caller, which matters on a connection that was accepted beyond the connection limit:
+ * - "member": the call is served, and the connection is never evicted.
+ * - "probe": the call is a health check, and is served.
+ * - "client": the call is refused.
  */
 export type CallerClass = "member" | "probe" | "client";
 
@@ -94,8 +96,9 @@ export class PortAdmissionControl {
   }
 
   /**
-   * Admits a new connection. If the limit is reached, the connection gets one of the port's spare slots. Returns false
-   * if the connection had to be closed.
+   * Admits a new connection. Each port accepts a few connections beyond the limit, so that members and health checks
+   * still get through. If there are too many of those, the oldest that is not a member's is closed. Returns false if
+   * the new connection itself was closed.
    */
   admit(socket: ByteStream): boolean {
     if (this.limit.tryAdd(socket)) return true;

@@ -1,9 +1,12 @@
-/** Reverse connections: a server dials a client that cannot reach it. After a short preamble, the client makes calls as usual. */
+/**
+ * A reverse connection lets process A call process B although A cannot dial B. B opens the TCP connection to A, and
+ * sends a short preamble. From then on, A is the gRPC client on that connection, and B is the server.
+ */
 import type { SocketHandler } from "bun";
 import { openPlain } from "../client/client-socket.ts";
 import { TcpSocket, type ByteStream } from "../tcp-socket.ts";
 
-/** The preamble of a reverse connection. No other protocol on these ports begins with a zero byte. */
+/** The leading zero byte distinguishes this preamble from HTTP and TLS, which can arrive on the same port. */
 const REVERSE_CONNECTION_PREAMBLE = "\0offer ";
 
 type ReverseConnectionHandler = (connection: ByteStream, text: string) => void;

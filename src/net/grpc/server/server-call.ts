@@ -79,8 +79,9 @@ const OK_TRAILERS: CacheableHeaders = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
 /**
- * Spreads error responses over several turns of the event loop. Otherwise a flood of calls to an unknown method, only
- * 141 KB in total, would stall a leader for seconds. A queued call still counts against its connection's stream limit.
+ * Spreads error responses over several turns of the event loop. Without this queue, a client could stall a leader for
+ * seconds by sending just 141 KB of calls to an unknown method. A queued call still counts against its connection's
+ * stream limit.
  */
 const errorResponseQueue = new FairScheduler();
 
@@ -235,13 +236,19 @@ export class ServerCall implements StreamListener {
     this.#stream.sendHeaders(RESPONSE_HEADERS, metadataFields(metadata));
   }
 
-  /** Sends a framed message (message.ts). If `message` is a function, it is called once its result can be sent. */
+  /**
+   * Sends a message that already has its length prefix (message.ts). `message` may be a function that builds the bytes.
+   * It is not called until the stream is ready to send them.
+   */
   send(message: BytesOrProducer): void {
     if (!this.#isOver && this.#stream.messageCounts !== null) this.#stream.messageCounts.sent += 1;
     this.sendPartOfMessage(message);
   }
 
-  /** Sends the first part of a length-prefixed message. The caller passes the last part to `send`. */
+  /**
+   * Sends any part of a message except the last, which goes to `send`. The first part must begin with the length prefix
+   * of the whole message.
+   */
   sendPartOfMessage(part: BytesOrProducer): void {
     if (this.#isOver) return;
     this.sendHeaders();
@@ -288,12 +295,12 @@ export class ServerCall implements StreamListener {
   }
 
   /**
-   * Aborts the call in the middle of a response message, even after `end`, and drops queued data. Data loss is reported
-   * with a gRPC status, and other errors with RST_STREAM.
-   *
-   * grpc-go ignores a status that arrives in the middle of a message. So if the call has no side effects, a grpc-go
-   * client gets REFUSED_STREAM instead, which makes it retry. The retry can then fail with the real status before any
-   * message is sent.
+   * Aborts the call in the middle of a response message, even after `end`, and drops queued data. The client gets:
+   * - A gRPC status, if the error is data loss and the next case does not apply.
+   * - RST_STREAM with REFUSED_STREAM, if the error is DATA_LOSS, the call is repeatable, and the client is grpc-go.
+   *   grpc-go ignores a status in the middle of a message, but retries a refused stream. The retry can fail with the
+   *   real status before any message is sent.
+   * - RST_STREAM, for any other error.
    */
   abortMidMessage(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;
@@ -307,7 +314,10 @@ export class ServerCall implements StreamListener {
     }
   }
 
-  /** Sends an unframed message and ends the call with OK. The caller must not modify `message` afterwards. */
+  /**
+   * Adds the length prefix to `message`, sends it, and ends the call with OK. The caller must not modify `message`
+   * afterwards.
+   */
   reply(message: Uint8Array): void {
     if (!this.#isOver) {
       this.sendHeaders();

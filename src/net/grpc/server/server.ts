@@ -52,8 +52,9 @@ export interface GrpcServerOptions {
   /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
   /**
-   * Classifies the caller as a member, a health check or a client, by the method that it calls. Connections beyond the
-   * connection limit serve only members and health checks. By default every caller is a client.
+   * Classifies the caller as a member, a health check or a client, by the method that it calls. The server accepts a
+   * few connections beyond `connectionLimit`, but refuses the calls of clients on them. By default every caller is a
+   * client.
    */
   readonly classifyCaller?: (path: string) => CallerClass;
   /**
@@ -63,8 +64,8 @@ export interface GrpcServerOptions {
    */
   readonly maxHeldBytes?: number;
   /**
-   * How long a client may stop reading while memory is short. Uploads that deadlock waiting for memory are refused
-   * after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
+   * While memory is short, a client that reads nothing for this long is disconnected. Uploads that deadlock waiting for
+   * memory are refused after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
    */
   readonly stallMs?: number;
   /** Called when a connection is closed because its client misbehaved or holds too much memory. */
@@ -104,7 +105,7 @@ export class GrpcServer {
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #defersHandshake: boolean;
-  /** Callbacks that resume the connections whose HTTP/2 handshake is postponed until the server is ready (`speaksLastUntil`). */
+  /** HTTP/2 handshakes wait until the promise `options.speaksLastUntil` resolves. Each callback resumes one of them. */
   readonly #deferredHandshakes = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {

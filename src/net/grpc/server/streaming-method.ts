@@ -15,8 +15,8 @@ const DEFAULT_FAIR_SCHEDULER = new FairScheduler();
 export type ServerStreamHandler = (stream: ServerStream) => Promise<void>;
 
 /**
- * Returns a streaming method. It yields to the scheduler `turns` between messages, so that a flood of empty messages
- * cannot stall the server.
+ * Returns a streaming method. Between messages it lets other work run, so that a flood of empty messages cannot stall
+ * the server. `turns` schedules that work.
  */
 export function streamingMethod(
   serve: ServerStreamHandler,

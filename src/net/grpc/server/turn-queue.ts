@@ -8,9 +8,9 @@ const MAX_IDLE_TURNS_AFTER_BULK_WORK = 3;
 const MAX_IDLE_MS_AFTER_BULK_WORK = 1;
 
 /**
- * `pauseAfterBulkWork` takes effect only if the current time slice has lasted this many times as long as the gap
- * between slices, in which the event loop does its other work. Otherwise the pauses could starve the queued tasks when
- * the event loop is busy.
+ * Tasks run in time slices, and the event loop does its other work in the gaps between them. `pauseAfterBulkWork` ends
+ * a slice early, which could starve the tasks if the gaps are long. So it does nothing until the slice has reached this
+ * multiple of a gap. Example: with gaps of 0.5 ms, it leaves the tasks at least 1 ms.
  */
 const MIN_SLICE_TO_GAP_RATIO_FOR_PAUSE = 2;
 /** How many recent gaps between runs of tasks are kept. The shortest gap estimates the time of the event loop's other work. */
@@ -70,11 +70,11 @@ export class FairScheduler {
   /** When the time slice for tasks ends in this turn of the event loop, or null if no slice has begun. */
   #sliceEndsAtMs: number | null = null;
   #idleTurnsLeftAfterBulkWork = 0;
-  /** When tasks ran last. */
+  /** When the most recent task ended, or when `pauseAfterBulkWork` ended the time slice. */
   #lastRunAtMs = 0;
   /**
-   * The recent gaps between runs of tasks. The shortest one estimates how long the event loop's other work takes. On a
-   * busy machine, most other gaps also include time in which this process was preempted.
+   * Used to estimate how long the event loop's other work takes between two time slices. The estimate is the shortest
+   * of these gaps, because the longer ones often include time in which this process was preempted.
    */
   readonly #recentGapsBetweenTimeSlicesMs: number[] = Array.from(
     { length: GAPS_BETWEEN_SLICES_TO_REMEMBER },
@@ -182,8 +182,8 @@ export class FairScheduler {
 let turnWaitersTail = Promise.resolve();
 
 /**
- * Resolves for one caller per turn of the event loop, in the order of the calls. Use it to throttle asynchronous work,
- * whose running time a FairScheduler cannot measure.
+ * Waits in a FIFO queue, from which each turn of the event loop releases one caller. Use it to throttle asynchronous
+ * work, whose running time a FairScheduler cannot measure.
  */
 export function waitForOwnEventLoopTurn(): Promise<void> {
   turnWaitersTail = turnWaitersTail.then(() => new Promise((resolve) => setImmediate(resolve)));

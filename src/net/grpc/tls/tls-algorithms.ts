@@ -1,4 +1,7 @@
-/** The keys and signatures that Go 1.26, and so etcd 3.7, accepts in certificates. Bun's TLS library also accepts others. */
+/**
+ * Lists the key types and signature algorithms that certificates may use. They match Go 1.26, with which etcd 3.7 is
+ * built. Bun's TLS library alone would accept more.
+ */
 import type { X509Certificate } from "node:crypto";
 import { parseDerChildren, parseCertificateFields, type DerElement } from "./tls-der.ts";
 

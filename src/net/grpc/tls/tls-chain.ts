@@ -6,7 +6,7 @@
  * The library also rejects three kinds of valid chains, which this module verifies again (RFC 5280 §6):
  * - Two CAs have the same name. The library tries only one of them.
  * - A certificate has `anyExtendedKeyUsage`, which the library does not know.
- * - A CA constrains IP addresses. The library applies name constraints to the common name too.
+ * - A CA's name constraints include IP addresses. Unlike Go, the library also tests the common name against the constraints.
  *
  * A chain stays rejected if it has any restriction that this module does not implement.
  */
@@ -84,7 +84,7 @@ const MAX_CACHED_CHAINS = 1024;
 /** Returns the peer's certificate, followed by the issuers that the TLS library has linked to it. */
 export function presentedChain(certificate: DetailedPeerCertificate | undefined): Chain {
   const links = new Set<DetailedPeerCertificate>();
-  // A root is its own issuer.
+  // A root certificate links to itself as its issuer, so stop at the first repeated certificate.
   for (let link = certificate; link?.raw !== undefined && !links.has(link); link = link.issuerCertificate)
     links.add(link);
   return Array.from(links, ({ raw }) => new X509Certificate(raw));
@@ -144,7 +144,7 @@ function buildCandidateChains(
   const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
     if (includesCertificate(trusted, last)) return [chain];
     return issuers.flatMap((issuer) => {
-      // `checkIssued` ignores letter case and spacing in names, as the library does.
+      // Like Bun's TLS library, `checkIssued` ignores letter case and spacing in names.
       if (!(issuer.subject === last.issuer || last.checkIssued(issuer)) || includesCertificate(chain, issuer))
         return [];
       signatures += 1;
@@ -176,8 +176,8 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
 }
 
 /**
- * Returns whether the TLS library's error is a known false rejection: anyExtendedKeyUsage, IP name constraints, or two
- * CAs with one name.
+ * Returns whether the TLS library's error matches one of the three kinds of valid chains that the library is known to
+ * reject. The top of this file lists them.
  */
 function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")

@@ -1,4 +1,4 @@
-/** The client certificates of the open connections of this process. */
+/** Tracks the certificates of the clients that are connected to this process, to find those that expire soon. */
 import type { X509Certificate } from "node:crypto";
 import type { TcpSocket } from "../tcp-socket.ts";
 

@@ -28,8 +28,8 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
     const subtrees = parseDerChildren(list).map(parseDerChildren);
     const bases = subtrees.flat();
     const isKnown = list.tag === PERMITTED_SUBTREES_TAG || list.tag === EXCLUDED_SUBTREES_TAG;
-    // Directory name constraints are not implemented. They apply to the subject of every certificate, so a chain that
-    // has one is always refused.
+    // Constraints on directory names are not implemented. They cannot be skipped either, because every certificate's
+    // subject is a directory name. So refuse any CA that has them.
     if (
       !isKnown ||
       subtrees.some(({ length }) => length !== 1) ||

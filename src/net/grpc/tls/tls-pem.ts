@@ -3,8 +3,8 @@ import { readFileSync } from "node:fs";
 import { decodeTextFile } from "../../../base/text-encoding.ts";
 
 /**
- * Decodes a PEM file, and removes all byte order marks. Concatenated files can have several, and the TLS library would
- * skip each PEM block that follows one.
+ * Decodes a PEM file, and removes all byte order marks (BOMs). The TLS library skips any PEM block that has a BOM in
+ * front of it, and concatenated files can contain several BOMs.
  */
 export function pemText(bytes: Uint8Array): string {
   return decodeTextFile(bytes).replaceAll("\uFEFF", "");

@@ -26,7 +26,7 @@ export interface ServerTls {
   readonly revoked?: RevocationList | undefined;
   /**
    * Checks a required client certificate against the connection's source IP address. Resolves to the reason to refuse
-   * the client, or to null to accept it. Must not reject.
+   * the client, or to null to accept it. The returned promise must always resolve.
    */
   readonly sourceRefusal?:
     ((certificate: X509Certificate, address: string) => Promise<string | null>) | undefined;
@@ -37,7 +37,10 @@ export const TLS_HANDSHAKE_BYTE = 0x16;
 
 const ALPN_PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
 
-/** The limit on bytes buffered before the handshake starts. A ClientHello is about 2 KB, and the client then waits. */
+/**
+ * The limit on bytes buffered before the handshake starts. A normal client sends only its ClientHello, about 2 KB,
+ * until the server replies.
+ */
 const MAX_CLIENT_HELLO_BYTES = 16_384;
 
 /**
@@ -50,14 +53,14 @@ const handshakeQueue = new FairScheduler();
 const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
 
 /**
- * The most bytes that are processed from a rejected client. They cover the headers of its first request, so that the
- * server can respond with the reason for the rejection.
+ * The server reads at most this much from a rejected client. That is enough for the headers of the first request, which
+ * the server answers with the reason for the rejection.
  */
 const MAX_BYTES_FROM_REJECTED_CLIENT = 4096;
 
 const rejectedClientInputQueue = new FairScheduler();
 
-/** How many bytes each rejected client has sent. */
+/** Used to enforce MAX_BYTES_FROM_REJECTED_CLIENT. */
 const bytesReceivedPerRejectedClient = new WeakMap<TcpSocket, number>();
 
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
@@ -93,8 +96,8 @@ export function listenTls(
 }
 
 /**
- * Emits received bytes as a "data" event. The input of a rejected client is truncated and goes through a queue, so that
- * malformed frames cannot stall the server.
+ * Emits received bytes as a "data" event. Even a rejected client's input is emitted, so that the server can answer its
+ * first request with the reason. That input is truncated and queued, so that malformed frames cannot stall the server.
  */
 function emitReceivedBytes(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);

@@ -21,7 +21,7 @@ interface SocketWithPeerChain {
 
 /** Returns the certificate of the other side, with its issuers. */
 export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificate | undefined {
-  // Bun's types omit this parameter, but Bun's own `node:tls` module passes it too.
+  // `false` asks for the issuers too. Bun's types omit this parameter, but Bun's own `node:tls` module uses it.
   return (socket as unknown as SocketWithPeerChain).getPeerCertificate(false);
 }
 

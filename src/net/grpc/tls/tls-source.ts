@@ -10,8 +10,10 @@ export interface NameService {
 
 /**
  * Returns whether a certificate's alternative names match the source address. A certificate without alternative names
- * matches every address. Many networks have no reverse DNS, so a wildcard name is also checked by resolving the
- * `knownHosts` that it covers.
+ * matches every address.
+ *
+ * A wildcard such as *.example.com cannot be resolved, so it is compared with the address's reverse DNS names. Many
+ * networks have no reverse DNS, so the `knownHosts` that match the wildcard are resolved as well.
  */
 export async function matchesSourceAddress(
   certificate: X509Certificate,

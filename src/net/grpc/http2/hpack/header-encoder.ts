@@ -40,7 +40,8 @@ export class HeaderEncoder {
     const bytes: number[] = [];
     let isStable = true;
     if (this.#pendingMinTableBytes !== null) {
-      // Signal the smallest size as well as the final one, so that the peer evicts the same fields (RFC 7541 §4.2).
+      // The dynamic table may have shrunk and grown again since the last header block. Send its smallest size before
+      // its final size, so that the peer evicts the same fields (RFC 7541 §4.2).
       if (this.#pendingMinTableBytes < this.#table.maxBytes)
         writeInteger(bytes, 0x20, 5, this.#pendingMinTableBytes);
       writeInteger(bytes, 0x20, 5, this.#table.maxBytes);
