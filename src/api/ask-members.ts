@@ -21,8 +21,8 @@ export interface AskMembersRequest<Reply> {
   /** The words that follow "its release is too old" in the error for a member that lacks the method. */
   readonly releaseTooOldErrorSuffix: string;
   /**
-   * The member that serves the call, which reads its own reply without an RPC. Null at a frontend. `read` may throw
-   * RaftKvError.
+   * The member that serves the call, or null at a frontend. This member sends itself no RPC: `read` produces its reply,
+   * and may throw RaftKvError.
    */
   readonly localMember: {
     readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;

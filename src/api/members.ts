@@ -101,8 +101,8 @@ export class Members {
   }
 
   /**
-   * Returns the members whose peer URLs are not in the replicated state. Their scheme (http or https) comes only from
-   * this server's flags, which a restart may change.
+   * Returns the members whose peer URLs are not in the replicated state. Until those URLs are recorded, their scheme
+   * (http or https) is unreliable: this server infers it from its own flags, which a restart may change.
    */
   membersLackingRecordedPeerUrls(): readonly (Member & MemberAttributes)[] {
     const { members } = this.#machine.clusterInfo;
@@ -135,8 +135,9 @@ export class Members {
   }
 
   /**
-   * Returns the name and client URLs that this member must send to the leader's `publishAttributesOrPromote`. Returns null once they are
-   * recorded and the member is not waiting for promotion.
+   * Returns the name and client URLs that this member must send to the leader, or null if no request is needed. The
+   * same request also asks for promotion (see `publishAttributesOrPromote`). So a member that waits to become a voter
+   * keeps sending it, even after its attributes are recorded.
    */
   attributesToPublish(self: Member): PublishedAttributes | null {
     const own = this.#localAttributes(self);

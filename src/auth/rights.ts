@@ -43,7 +43,10 @@ export type RemoteOrInternalCall = Pick<IdentifiableCall, "header"> & {
 export interface AuthorizedCaller {
   readonly call: RemoteOrInternalCall;
   readonly identity: CallerIdentity;
-  /** The revision of the user's password when the call was authorized, or null if the caller is not a user. */
+  /**
+   * The auth revision at which the user's password was last set, read when the call was authorized. It reveals a later
+   * password change. Null if the caller is not a user.
+   */
   readonly passwordRevision: number | null;
 }
 

@@ -223,8 +223,8 @@ function withoutSecrets(command: Command): Command | InspectedStandbyCommand {
 }
 
 /**
- * Decodes the changes in a standby's replication command. A malformed change is not log damage, because the log
- * also keeps commands that the state machine has refused.
+ * Decodes the changes in a standby's replication command. A command is written to the log before the state machine can
+ * refuse it. An intact log can therefore contain a malformed change, so that is not reported as damage.
  */
 function inspectStandbyStepItems(items: Buffer): readonly object[] {
   try {

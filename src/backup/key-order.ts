@@ -97,7 +97,7 @@ export function peekItemWithLowerKey<Item extends Keyed>(
   return left === undefined || (right !== undefined && right.key < left.key) ? right : left;
 }
 
-/** Walks through pages of keys without a promise for each key. */
+/** Iterates over keys that arrive in pages. The caller awaits once per page, and reads the page's keys synchronously. */
 export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
   readonly #pages: AsyncIterator<readonly Item[]>;
   #page: readonly Item[] = [];

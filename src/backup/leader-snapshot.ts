@@ -33,8 +33,8 @@ export interface DownloadableSnapshot extends Disposable {
 }
 
 /**
- * Requests a snapshot. If the client is connected to a member, that member takes it. If the client is connected to a
- * frontend, the leader does.
+ * Requests a snapshot. Through a frontend, the snapshot comes from the leader. A client that is connected directly to a
+ * member gets that member's snapshot instead, even if the member is a follower.
  *
  * `timeoutMs` limits each call, and the wait for a leader. If `needsLeader` is false, a cluster without a leader is
  * accepted too. Rejects with RaftKvError.

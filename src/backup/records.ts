@@ -1,8 +1,8 @@
 /**
- * One key in a file for `raftkv import`. The fields of a record show which program has written it:
+ * One key-value pair that `raftkv import` reads. A record's JSON fields show which program has written it:
  *
  *   {"key":"a","value":"1","ttl":30}                 raftkv export: text, or {"base64":"…"}
- *   {"key":"a","value":"1","revision":5}             raftkv list --json: an import makes new revisions
+ *   {"key":"a","value":"1","revision":5}             raftkv list --json: the import ignores "revision"
  *   {"key":"YQ==","value":"MQ==","mod_revision":2}   etcdctl get -w json: key and value in base64, no empty fields
  *   {"key":"a","value":"MQ==","flags":0}             consul kv export: the value in base64
  */

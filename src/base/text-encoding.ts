@@ -4,7 +4,7 @@ export function encodingOf([first, second]: Uint8Array): "utf-8" | "utf-16le" | 
   return first === 0xfe && second === 0xff ? "utf-16be" : "utf-8";
 }
 
-/** Returns the text of a file in UTF-8 or UTF-16, without its byte order mark. */
+/** Decodes a UTF-8 or UTF-16 file, and drops its byte order mark. */
 export function decodeTextFile(bytes: Uint8Array): string {
   return new TextDecoder(encodingOf(bytes)).decode(bytes);
 }

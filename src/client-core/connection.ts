@@ -101,7 +101,10 @@ export class FailoverConnection {
     return this.#closeController.signal;
   }
 
-  /** Aborts when another cluster has replaced this connection's cluster. If the old cluster returns, a new signal is created. */
+  /**
+   * Aborts when another cluster has replaced this connection's cluster. An aborted signal cannot be reset. So if this
+   * connection's cluster answers again later, the getter returns a fresh signal.
+   */
   get clusterReplacedSignal(): AbortSignal {
     return this.#clusterReplacedController.signal;
   }
@@ -314,7 +317,9 @@ export class FailoverConnection {
     const { budget, wrongClusterAddresses } = call;
     const endpoint = requireDefined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      // After a replacement, give up once an address has reported another cluster twice. The rest may never respond.
+      // Normally the call fails once every address has reported another cluster. But if the cluster is known to have
+      // been replaced, some addresses may never respond. So give up when the retries come back to an address that has
+      // already reported another cluster.
       if (this.#nextClusterConnection !== null && wrongClusterAddresses.includes(endpoint.address))
         throw error;
       wrongClusterAddresses.push(endpoint.address);

@@ -175,8 +175,8 @@ export class Endpoint {
         resolve(attempt);
       });
       this.#serverSilenceDetector.recordCallStart(requestBytes);
-      // The caller passes `until` for a write that cannot be retried elsewhere. Abandoning the endpoint must not cancel
-      // such a write.
+      // Abandoning the endpoint cancels its calls, but must spare a write that cannot be retried elsewhere. The caller
+      // marks that kind of write by passing the abort signal `until`, which can still cancel it.
       const open = { sentAtMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#inFlightCalls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];

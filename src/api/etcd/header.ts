@@ -64,7 +64,7 @@ export class ResponseHeaderEncoder {
     return this.#prependHeader(revision);
   }
 
-  /** Returns a response whose other fields are encoded already. */
+  /** Returns a complete response. `fields` holds all of its fields except the header, already encoded. */
   prependHeaderToFields(revision: Revision, fields: ByteString): Buffer {
     writer.clear();
     if (fields !== "") writer.writeByteString(fields);

@@ -69,7 +69,10 @@ export async function runStepsOnQueue<R>(
 
 type CallWithDeadline = Partial<Pick<ServerCall, "remainingMs">>;
 
-/** Waits until a damaged value can be read again. At the call's deadline, throws the error into the generator. */
+/**
+ * Waits until a damaged value can be read again. If the call's deadline comes first, throws `damaged` into `steps` as a
+ * gRPC error.
+ */
 async function waitForRepair(
   { clock }: FairScheduler,
   call: CallWithDeadline | null,

@@ -290,8 +290,11 @@ export class RateQueue {
 
   /**
    * Returns how many tokens this member leaves in the bucket for other members, expressed as milliseconds of refill
-   * time. Among the members with waiting calls, a higher id leaves more tokens, so the members take turns. Otherwise
-   * they would all spend the same tokens at once, and calls would be admitted in bursts.
+   * time.
+   *
+   * If all members with waiting calls spent tokens as soon as the bucket had any, they would spend the same tokens at
+   * once, and admit calls in bursts. So each member waits for a different fill level. With three waiting members, the
+   * levels are 0, 1/3 and 2/3 of the bucket, in order of member id.
    */
   #msOfTokensReservedForPeers(nowMs: number): number {
     let [waiting, lower] = [1, 0];

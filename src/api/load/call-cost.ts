@@ -57,8 +57,9 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyOperationSu
 }
 
 /**
- * Divides a call's load among the key prefixes of its operations. A transaction counts as one call in each key
- * directory, such as /registry/pods/, that it touches.
+ * Divides a call's load among the key prefixes of its operations. Cost, bytes and writes are split across the whole
+ * transaction. Calls, time and errors count in full in each key directory, such as /registry/pods/, that the
+ * transaction touches.
  */
 export function splitLoadByKeyPrefix(
   load: LoadCounters,

@@ -92,8 +92,8 @@ export function createSlowApplyLogger(
 }
 
 /**
- * A breakdown of a call's duration, whose parts add up to `tookMs`. If the call never reached the store, the only part
- * that may be set is `limitMs`.
+ * A breakdown of a call's duration. If the call reached the store, the parts add up to `tookMs`. If it did not, the
+ * breakdown is incomplete: it has only `tookMs`, and possibly `limitMs`.
  */
 interface LatencyBreakdown {
   readonly tookMs: number;

@@ -19,8 +19,8 @@ const MAX_ROWS_PER_TABLE_IN_REPLY = 400;
 
 export class LoadTables {
   /**
-   * The total load. If it is an estimate, then calls were sampled. Every row is then an estimate too, because the
-   * skipped calls may belong to any row.
+   * The total load. When only a sample of the calls is counted, `total.isEstimate` is set. That makes every row an
+   * estimate too, because the skipped calls may belong to any row.
    */
   readonly total = new LoadCounters();
   readonly clients = new ClientLoadTable();

@@ -167,8 +167,8 @@ export async function getValue(
   call: CallContext,
 ): Promise<MessageToSend<KeyValue>> {
   const { node, authorizer, limits, getValueLength, isEncrypted } = context;
-  // Put this copy of the key into the response. `request.arg` points into the request's buffer, and would keep that
-  // buffer in memory until the client has read the response.
+  // `parseKey` returns a copy of the key. The response must use `key`, because `request.arg` points into the request's
+  // buffer, and would keep that buffer in memory until the client has read the response.
   const key = parseKey(request.arg, limits);
   // A member that is catching up may have stale permissions, so with TLS even a LOCAL read waits for a read index. That
   // wait needs a leader. Without TLS it is skipped for compatibility: raft.proto clients of plaintext ports expect

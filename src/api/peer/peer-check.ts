@@ -76,8 +76,8 @@ export async function claimProcessAsClusterMember(
 }
 
 /**
- * Asks the server at `address` whether it would still accept this server as a peer with authentication enabled. Rejects
- * with RaftKvError if there is no response.
+ * Asks the server at `address`: if the cluster enabled authentication, would you still accept this server as a peer?
+ * Rejects with RaftKvError if there is no response.
  */
 export async function askIfAcceptedAsPeerWithAuth(
   authenticator: Authenticator,

@@ -90,8 +90,9 @@ export async function chooseHistoryToAppendTo(
 }
 
 /**
- * Writes a marker that records that the cluster of `own` is still running, if a newer folder in the archive claims to
- * have replaced that cluster. A restore drill can leave such a folder. Resolves to the catalogues of all folders.
+ * After a restore drill, a newer folder in the archive may claim to have replaced the agent's cluster, whose history is
+ * `own`. If the agent's cluster is still running, this function writes a marker that corrects the claim. Resolves to
+ * the histories of all folders.
  */
 export async function recordClusterWasNotReplaced(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },

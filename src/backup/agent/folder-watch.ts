@@ -15,8 +15,8 @@ import type { AgentParts } from "./agent-parts.ts";
 import { recordClusterWasNotReplaced } from "./continuation.ts";
 
 /**
- * After each listing, this many new objects of each kind are opened. The listing alone cannot show that an object was
- * overwritten using another encryption key.
+ * A listing shows which objects are new or changed, but not which key encrypted them. So after each listing, the agent
+ * tries to decrypt some of those objects: up to this many of each kind.
  */
 const OBJECTS_TO_SAMPLE_PER_KIND = 3;
 /** A conflict with another agent's encryption key is cleared after this many listings in which no new object needs that key. */

@@ -31,8 +31,9 @@ export class ArchiveGapTracker {
   }
 
   /**
-   * The last log index that a concurrent agent may still be uploading. It is 0 once that agent has had time to finish
-   * (see OTHER_AGENT_UPLOAD_GRACE_MS).
+   * A second agent that shares the archive may still be uploading the entries from before this agent began to archive.
+   * Returns the log index at which this agent began, or 0 once the second agent has had time to finish (see
+   * OTHER_AGENT_UPLOAD_GRACE_MS).
    */
   get lastIndexOtherAgentMayUpload(): LogIndex {
     const { clock, uploadIntervalMs } = this.#parts;
@@ -62,7 +63,8 @@ export class ArchiveGapTracker {
 }
 
 /**
- * Filters out apparent gaps whose entries may still have been uploading during the listing.
+ * An object that is still being uploaded is missing from a listing, and so looks like a gap. Returns `gaps` without
+ * those that an unfinished upload could explain:
  * - This agent may be uploading entries from `neededIndex` on. `neededIndex` is 0 if it is unknown.
  * - Another agent may be uploading entries up to `sharedIndex`.
  */

@@ -38,7 +38,10 @@ export class LogUploadQueue {
   nextIndexToRead: LogIndex = 0;
   /** The total size of the uploaded entries, before compression. */
   uploadedBytes = 0;
-  /** Whether log uploads are paused to leave space for a base snapshot, whose upload has failed on a full disk. */
+  /**
+   * Set when a base snapshot could not be uploaded because the archive's disk was full. Log uploads then pause until a
+   * base is stored, so that any space that becomes free goes to the base.
+   */
   awaitsBase = false;
   /**
    * Whether log uploads are paused because the archive's volume was replaced. They resume when the volume with the base

@@ -23,9 +23,15 @@ import { readUpToDateLogPosition } from "./continuation.ts";
 const LONG_POLL_WAIT_MS = 200;
 const HEDGE_AFTER_MS = 400;
 const CALL_TIMEOUT_MS = 30_000;
-/** The pause between ReadLog calls, because larger batches cost the member less. */
+/**
+ * The pause between ReadLog calls. Entries accumulate during the pause, and one large batch costs the member less than
+ * many small ones.
+ */
 const READ_LOG_PAUSE_MS = 50;
-/** How long the reader prefers other members after a member has failed or turned out to be the leader. */
+/**
+ * The reader prefers to read from a working follower. If a member fails or turns out to be the leader, the reader
+ * avoids that member for this long.
+ */
 const AVOID_LEADER_OR_FAILED_MEMBER_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
 const READ_FAILURE_GRACE_MS = 3000;

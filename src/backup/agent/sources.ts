@@ -57,7 +57,7 @@ interface EndpointInfo {
   readonly clusterId: string | null;
 }
 
-/** The user that the agent logs in as. */
+/** How the agent logs in. It tries the `accounts` in order. */
 export interface AgentLoginOptions {
   readonly accounts: () => Promise<readonly Account[]>;
   /** The timeout of a login. */
@@ -192,7 +192,7 @@ export class RemoteSourceMembers implements SourceMembers {
             (reply as LogReply).clusterId !== this.#followedClusterId
           )
             this.#disconnect(address);
-          // Learn addresses from every reply, because a member can be replaced between two refreshes.
+          // Learn addresses from every reply, because a member can be replaced between two runs of `discoverMembers`.
           if (method === "ReadLog" && this.#configuredEndpoints.get(address)?.clusterId !== null)
             this.#learnMembers(address, reply as LogReply);
           return reply;

@@ -12,7 +12,10 @@ import {
 } from "../../engine/storage/values/segment-reading.ts";
 import type { ScratchFile } from "./scratch-file.ts";
 
-/** The files that receive the base's segments. The restored store reads its values from them. */
+/**
+ * The files into which a base snapshot's segments are written during loading. The restored store reads its values from
+ * these files.
+ */
 export interface SegmentDestinations {
   readonly fileSharedBySegments: ScratchFile;
   /**

@@ -41,7 +41,7 @@ export interface RestorableSpan {
 
 /** A range of the log that cannot be restored, because objects are missing from the archive. */
 export interface ArchiveGap {
-  /** The last restorable state before the gap, or null. */
+  /** The gap begins after this state, which is still restorable. null if the gap is at the start of the archive. */
   readonly after: ArchivePosition | null;
   /** The gap ends before this state, which is restorable again. null if the gap extends to the end of the archive. */
   readonly before: ArchivePosition | null;

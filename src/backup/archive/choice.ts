@@ -107,12 +107,13 @@ export function findOriginMarker(
 }
 
 /**
- * Returns whether a restore of the latest state can ignore `other` in favour of `child`. There are three cases:
+ * Returns whether a restore of the latest state can ignore the history `other` in favour of the history `child`. There
+ * are three cases:
  * - `child` has every entry of `other`.
- * - `child` is a restored or forced cluster, and `other` is its parent or never had a key.
- * - `child` is a standby, and `other` is its empty log from before it copied its source.
+ * - `child` belongs to a restored or forced cluster, and `other` is its parent history or never had a key.
+ * - Both belong to one standby. `other` is the empty history from before the standby copied its source cluster.
  *
- * None of the cases applies if `other` is known to have kept running after `child` began.
+ * None of the cases applies if the cluster that wrote `other` is known to have kept running after `child` began.
  */
 function supersedesHistory(
   child: ArchivedHistory,
@@ -210,8 +211,9 @@ export function candidateHistories(
       );
   }
   const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
-  // Also include every cluster that ran concurrently with one in `writing`. Such a cluster may have been running at the
-  // requested time although it has no objects for that time: it may have been idle, or its objects may have expired.
+  // Return the histories that were active at the requested time, and every history that ran concurrently with one of
+  // them. A concurrent history may cover that time without having objects for it: its cluster may have been idle, or
+  // the objects may have expired.
   const isBeside = (each: ArchivedHistory, other: ArchivedHistory): boolean =>
     keptRunningAfterStartOf(each, other) ||
     (keptRunningAfterStartOf(other, each) &&
@@ -295,8 +297,9 @@ interface HistoryActivity {
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly lastActiveAtMs: number;
   /**
-   * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because the
-   * snapshot of a restored cluster still has a timestamp from the cluster that was backed up.
+   * Whether the history has a log entry at or before the target time. Base snapshots do not count, because their
+   * timestamps can predate the history. For example, a cluster restored on Friday from Monday's backup has a snapshot
+   * dated Monday.
    */
   readonly hasEntriesUpToTargetTime: boolean;
   readonly isActiveAtOrAfterTargetTime: boolean;

@@ -84,8 +84,8 @@ interface MarkerFormat {
 }
 
 /**
- * Returns the `format` field for a marker object's name: format 1 unless the cluster has a lineage (cluster version 4
- * or later).
+ * Returns the `format` field for a marker object's name. Like log objects, markers use format 2 if the cluster has a
+ * lineage (cluster version 4 or later), and format 1 if it has none. Format 2 is the default, so it needs no field.
  */
 export function formatVersionFieldForMarker(hasLineage: boolean): MarkerFormat {
   return hasLineage ? {} : { format: 1 };

@@ -63,7 +63,7 @@ export class ArchiveReplay implements AsyncDisposable {
   #compactedRevision: Revision;
   /** The store's revision just before the most recent log entry was applied. */
   #revisionBeforeLastEntry: Revision = Infinity;
-  /** The revisions before and after the takeover of a standby. */
+  /** A standby's revision can jump forward when the standby takes over. These are the revisions before and after that jump. */
   #revisionsBeforeAndAfterTakeover: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
@@ -179,7 +179,10 @@ export class ArchiveReplay implements AsyncDisposable {
     return false;
   }
 
-  /** Returns whether `revision` is the current revision, or one of several that the last applied entry created. */
+  /**
+   * Returns whether `revision` is the current revision, or was created by the last applied entry. One entry can create
+   * several revisions.
+   */
   isRevisionOfLastEntry(revision: Revision): boolean {
     const present = this.machine.revision;
     return revision === present || (this.#revisionBeforeLastEntry < revision && revision < present);

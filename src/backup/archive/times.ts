@@ -48,7 +48,7 @@ export function timeOfEntry({ payload }: Entry): number {
   return payload.kind === "command" ? commandTimestampMs(payload.command) : 0;
 }
 
-/** Returns the times in the names of objects, in the order of the log. */
+/** The name of each log object and base snapshot contains timestamps. Returns those timestamps, ordered by log index. */
 export function objectTimestamps(objects: readonly ArchiveObject[]): readonly number[] {
   return objects
     .flatMap((each) => {

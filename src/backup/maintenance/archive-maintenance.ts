@@ -69,8 +69,9 @@ export class ArchiveMaintenance {
   }
 
   /**
-   * Runs one maintenance round, and resolves to the cluster's last restorable log index, or 0. If `merges` is false,
-   * the round only deletes. After a store error, it finishes the unaffected work and then rejects.
+   * Deletes expired and redundant objects and, if `merges` is true, merges log objects. Resolves to the cluster's last
+   * restorable log index, or 0. If a call to the object store fails, the round finishes the unaffected work and then
+   * rejects.
    */
   async runRound(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
     const { store, retentionMs, log } = this.#options;

@@ -14,7 +14,10 @@ import type {
 } from "../archive/catalogue.ts";
 import type { ObjectIntegrityChecker } from "./object-checks.ts";
 
-/** Returns whether an object is older than the retention period by the clocks of the agent, the storage and the cluster. */
+/**
+ * Returns whether an object is older than the retention period. All three clocks must agree that it is: the agent's,
+ * the storage's and the cluster's.
+ */
 type IsPastRetention = (object: ArchiveObject) => boolean;
 
 /**

@@ -197,8 +197,9 @@ function logsWithMatchingLineage(
 }
 
 /**
- * Returns the objects of `kept` that together contain all entries of `log`, or null if there are no such objects. Each
- * of them must outrank `log`: it has more entries, or the same number of entries and a name that sorts later.
+ * Returns the objects of `kept` that together contain all entries of `log`, or null if they do not exist. Each returned
+ * object must have more entries than `log`, or equally many and a name that sorts later. With this strict order, two
+ * objects can never justify each other's deletion.
  */
 function findCoveringLogObjects(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
   const covers: LogObject[] = [];

@@ -76,8 +76,8 @@ export class DirectoryStore implements ObjectStore {
   }
 
   /**
-   * Records which volume holds the directory, so that later calls fail while that volume is unmounted. Reads and writes
-   * record the volume too.
+   * Records which volume holds the directory, so that later calls fail while that volume is unmounted. The first read
+   * or write would record the volume too, but the volume may already be unmounted by then.
    */
   recordMountedVolume(): Promise<void> {
     return this.#runAndTranslateErrors("open", "", () => this.#unmountDetector.requireStillMounted());

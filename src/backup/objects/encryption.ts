@@ -97,7 +97,7 @@ export class ArchiveEncryptionKey {
     return [...this.#publicKeysBySecretKey.keys(), ...this.#recipientPublicKeys].join("\n");
   }
 
-  /** Returns the header and the nonce of a new age file, and its file key. */
+  /** Begins a file in the `age` encryption format. Returns the file's first bytes (header and nonce) and its file key. */
   async newHeader(): Promise<{ readonly start: Uint8Array; readonly fileKey: Uint8Array }> {
     const { Encrypter, Stanza } = await import("age-encryption");
     const encrypter = new Encrypter();
@@ -195,7 +195,7 @@ export async function* encryptStream(
   });
 }
 
-/** Yields the content of an age file. `path` is for errors. */
+/** Yields the plaintext of a file in the `age` encryption format. `path` is for error messages. */
 export async function* decryptStream(
   key: ArchiveEncryptionKey | null,
   reader: ChunkReader,

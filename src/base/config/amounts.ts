@@ -38,7 +38,7 @@ function parseNumberWithUnit(text: string, isRounded: boolean): number | null {
   return Number.isSafeInteger(amount) ? amount : null;
 }
 
-/** Returns a measured size with at most three digits, such as "12.3 MB". */
+/** Formats a size, rounded to three significant digits, such as "12.3 MB". */
 export function formatSize(bytes: number): string {
   const rounded = Number(bytes.toPrecision(3));
   const [unit, size] = DECIMAL_SIZE_UNITS.find(([, each]) => rounded >= each) ?? ["B", 1];

@@ -80,7 +80,7 @@ export const DEFAULT_HISTORY_LIMITS: MvccHistoryLimits = {
 export interface SnapshotSettings {
   /** A snapshot is due after this many log entries. */
   readonly entries: number;
-  /** The log size that triggers a snapshot. If half the size of the last snapshot is larger, that is the threshold instead. */
+  /** A snapshot is triggered when the log's size reaches max(`bytes`, half the size of the last snapshot). */
   readonly bytes: number;
   /** How many entries stay in the log although a snapshot covers them, so that a slow follower can catch up from the log. */
   readonly keepEntries: number;

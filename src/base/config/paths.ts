@@ -13,8 +13,8 @@ export const optionalPathReader: ValueReader<string> = {
 };
 
 /**
- * Parses the path of the state directory. The value "memory", found in configuration files of other programs, selects
- * the default directory, because state is always on disk.
+ * Parses the path of the state directory. The value "memory" is accepted for compatibility. RaftKV always keeps its
+ * state on disk, so that value selects the default directory.
  */
 export const stateDirectoryReader: ValueReader<string> = {
   expected: `the path of a directory, ${PATH_SYNTAX_HINT}`,

@@ -10,7 +10,7 @@ const crcShiftFactors: number[] = [1 << 23];
 
 /** Returns the CRC-32 of two concatenated byte sequences, given the CRC-32 of each and the length of the second. */
 export function combineCrc32(first: number, second: number, secondBytes: number): number {
-  // Appending n bytes multiplies the first remainder by x^(8n).
+  // Appending n bytes multiplies the checksum `first` by x^(8n), modulo the CRC polynomial.
   let shifted = first | 0;
   for (let rest = secondBytes, bit = 0; rest > 0; rest = Math.floor(rest / 2), bit++) {
     const factor = crcShiftFactors[bit] as number;

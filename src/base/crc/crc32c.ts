@@ -23,9 +23,12 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
 }
 
 /**
- * Distances, in words, for folding the input. x^5275 + x^4508 + x^2751 + 1 is a multiple of the CRC polynomial, and so
- * is its 32nd power. The checksum therefore stays the same if a word is cleared and XORed into the three words at these
- * distances.
+ * The checksum stays the same if a 32-bit word of the input is cleared and XORed into the three words that follow it at
+ * these distances.
+ *
+ * The reason is that x^5275 + x^4508 + x^2751 + 1 is a multiple of the CRC polynomial. Each distance is 5275 minus one
+ * of the other exponents, for example 767 = 5275 - 4508. Exponents count bits. But the polynomial's 32nd power is also
+ * a multiple, and has the same exponents times 32, so the distances hold for words too.
  */
 const [NEAR_FOLD_WORDS, MIDDLE_FOLD_WORDS, FAR_FOLD_WORDS] = [767, 2524, 5275];
 

@@ -65,7 +65,10 @@ export const EVENT_KINDS = {
 
 export type EventKind = keyof typeof EVENT_KINDS;
 
-/** Returns the level and redaction of an event kind. Unknown kinds from later releases get safe defaults. */
+/**
+ * Returns an event kind's level, and the redacted text that non-root callers see. Unknown kinds from later releases get
+ * safe defaults.
+ */
 export function eventKindTraits(kind: string): EventKindTraits {
   return Object.hasOwn(EVENT_KINDS, kind)
     ? EVENT_KINDS[kind as EventKind]

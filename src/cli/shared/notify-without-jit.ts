@@ -41,8 +41,8 @@ const NOTIFY_SOCKET_SCRIPT_ARGS: Readonly<Record<string, readonly string[]>> = {
 export type SendSystemdNotification = (text: string) => boolean;
 
 /**
- * Returns a function that sends messages to systemd's `socket`. It may re-execute this program, so call it before the
- * service starts.
+ * Returns a function that sends messages to systemd's `socket`. Creating this notifier may re-execute the program, so
+ * create it before the service starts.
  */
 export function fallbackSystemdNotifier(socket: string): SendSystemdNotification {
   const descriptor = process.env[NOTIFY_FD_VARIABLE];

@@ -16,8 +16,8 @@ const RETRY_DELAY_MS = 100;
 
 const EXTEND_SYSTEMD_TIMEOUT_EVERY_MS = 5000;
 /**
- * Asks systemd to wait another 90 s for the start, which equals the default TimeoutStartSec. The message never shortens
- * a longer configured timeout.
+ * Asks systemd to give the service another 90 s to start. 90 s is the default TimeoutStartSec. The message never
+ * shortens a longer configured timeout.
  */
 const EXTEND_TIMEOUT_MESSAGE = "EXTEND_TIMEOUT_USEC=90000000";
 

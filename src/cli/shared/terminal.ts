@@ -50,7 +50,7 @@ function sanitizeForTerminal(text: string): string {
   return escapeUnprintableKeepingLines(text).replaceAll(TRUSTED_ESC_PLACEHOLDER, ESC);
 }
 
-/** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
+/** Escapes unprintable characters if stdout is a terminal. A pipe or a file gets `data` unchanged. */
 function escapeIfTerminal(data: string | Uint8Array): string | Uint8Array {
   return isTerminal("stdout") ? escapeUnprintableKeepingLines(Buffer.from(data).toString()) : data;
 }

@@ -42,7 +42,7 @@ export function isQuota(measure: LimitKind): measure is QuotaKind {
   return measure === "keys" || measure === "bytes";
 }
 
-/** Returns a unique string id for a subject. */
+/** Returns a unique id for the key prefix or user to which a limit applies. */
 export function limitSubjectId({ scope, name }: LimitSubject): ByteString {
   return `${scope} ${name}`;
 }

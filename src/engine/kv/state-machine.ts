@@ -433,8 +433,8 @@ export class KvStateMachine {
 }
 
 /**
- * Returns whether a command is a client write, which a standby refuses. A compaction counts only if a client requested
- * it. It then has a routed call id, which an automatic compaction lacks.
+ * Returns whether a command is a client write, which a standby refuses. A compaction that a client requested is a
+ * client write, but an automatic compaction is not. Only the client's compaction has retry ids (`routed`).
  */
 function isClientWrite(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;

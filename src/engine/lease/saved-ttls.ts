@@ -23,7 +23,7 @@ export class LeaseTtlSaver {
   readonly #node: Pick<Node, "execute">;
   /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
   #batchOfTtlsToClear: BatchOfTtlsToClear | null = null;
-  /** The number of saved TTLs in the entry that is in flight. */
+  /** How many lease TTLs `saveDueTtls` put into its last log entry, or 0 if that entry is no longer in flight. */
   #inFlightTtlCount = 0;
 
   constructor(node: Pick<Node, "execute">) {

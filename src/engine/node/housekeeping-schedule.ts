@@ -22,7 +22,7 @@ export class HousekeepingSchedule {
   #sinceLastActivityMs = 0;
   #sinceLastRunMs = 0;
 
-  /** Calls `onBusy` when the node is no longer idle. */
+  /** `onBusy` will be called each time an idle node becomes active again. */
   constructor(tickMs: number, onBusy: () => void) {
     this.#tickMs = tickMs;
     this.#onActivityResumed = onBusy;

@@ -226,7 +226,7 @@ export class Node {
     return this.#raft.termAt(index);
   }
 
-  /** Returns the value in this server's applied state, whatever its role; undefined if there is none. */
+  /** Returns the key's value in this server's applied state, or undefined if there is none. The server need not be the leader. */
   get(key: string): string | undefined {
     return this.#context.machine.get(key);
   }

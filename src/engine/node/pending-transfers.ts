@@ -26,7 +26,10 @@ interface PendingLeaderTransfer {
   readonly settle: (outcome: LeaderTransferOutcome) => void;
 }
 
-/** Leadership transfers that this server has begun, until a new leader is known. */
+/**
+ * Tracks the leadership transfers that this server has begun. A transfer is pending until a new leader is known or its
+ * deadline passes.
+ */
 export class PendingLeaderTransfers {
   readonly #raft: Pick<Raft, "transferLeadership" | "status">;
   readonly #clock: Clock;

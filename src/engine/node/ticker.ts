@@ -30,8 +30,8 @@ export class Ticker {
   #wasLastTickSkipped = false;
 
   /**
-   * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. Its
-   * argument is the number of ticks by which a timer can be late without counting as a pause.
+   * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. It
+   * receives `lateTicks`: the timer can fire that many ticks late before the delay counts as a pause.
    */
   constructor(
     clock: Clock,

@@ -5,7 +5,7 @@ import type { PeerReply, PeerRequest } from "./peer-message.ts";
 /**
  * How a connection to a peer ended:
  *
- *   - "closed": the peer had accepted the connection before it ended.
+ *   - "closed": the connection was established, and ended later.
  *   - "refused": the peer's machine, or a proxy, reported that no process is listening.
  *   - "failed": the cause is unknown, as after a timeout.
  */

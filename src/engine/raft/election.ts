@@ -57,8 +57,8 @@ export function handlePeerReconnected(state: RaftState): void {
 }
 
 /**
- * Retries an early election. A pre-candidate requests pre-votes again at every tick, because a peer that denied one may
- * have noticed the leader's crash since.
+ * Retries an early election, which is one that began before the election timeout, for example after the leader crashed.
+ * A peer denies the pre-vote until it notices the crash too, so a pre-candidate asks again at every tick.
  */
 function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;

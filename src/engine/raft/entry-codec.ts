@@ -24,7 +24,7 @@ const MEMBER_ADDRESS_FIELD = 2;
 const MEMBER_VOTER_FIELD = 3;
 const MEMBER_INCARNATION_FIELD = 4;
 
-/** A host name has at most 253 characters. */
+/** Enough for the longest host name (253 characters) and a port, with room to spare. */
 const MAX_ADDRESS_LENGTH = 300;
 
 const ADDRESS_PATTERN = /^[\x21-\x7e]*$/;

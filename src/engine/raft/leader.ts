@@ -329,9 +329,10 @@ export function handleAppendEntriesReply(
     // The condition above ignores a stale rejection, whose entries the follower has since acknowledged in another
     // request.
     progress.restartProbingAt(nextIndexAfterRefusal(state, request, reply));
-    // A conflict at or before `matchIndex` suggests that the follower has lost acknowledged entries. Normally a
-    // heartbeat at `matchIndex` confirms the loss. That is impossible if this leader has compacted that entry, so send
-    // a snapshot.
+    // A conflict at or before `matchIndex` suggests that the follower has lost acknowledged entries. Normally the
+    // leader confirms the loss with a heartbeat that names `matchIndex` as the previous entry. If the leader has
+    // compacted that entry, it must send a snapshot instead. Setting `replicationFailedAtIndex` tells `needsSnapshot`
+    // so.
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
       progress.replicationFailedAtIndex = progress.nextIndex;

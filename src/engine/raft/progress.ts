@@ -43,7 +43,7 @@ export class Progress {
    * follower that is down or rejects every request.
    */
   paused = false;
-  /** The highest commit index that the follower can derive from the requests sent to it so far. */
+  /** The commit index that the follower will reach if it accepts all requests sent to it so far. */
   sentCommitIndex: LogIndex = 0;
   /** When the follower was last sent a message only to report the commit index. */
   commitOnlyMessageSentAtTick = -Infinity;

@@ -22,8 +22,8 @@ export interface EarlyElection {
 
 /**
  * The most that one message can raise currentTerm. Without a limit, a faulty request with the largest possible term
- * would leave no term for any later election. The limit is high enough that every int32 term, as in the original
- * protocol definition, is adopted at once.
+ * would leave no term for any later election. Callers that use tests/python/contract.proto send terms as int32. The
+ * limit is high enough that any of those terms is adopted at once.
  */
 const MAX_TERM_INCREASE = 2 ** 31;
 

@@ -32,7 +32,10 @@ export class TermsByLogIndex {
     return this.#lastTerm;
   }
 
-  /** Returns the term at `index`, or null before the base and after the last entry. */
+  /**
+   * Returns the term at `index`, or null if `index` is out of range. The range runs from `#base`, the position just
+   * before the first entry, to the last entry.
+   */
   termAt(index: LogIndex): Term | null {
     if (index < this.#base.index || index > this.#lastIndex) return null;
     return index >= (this.#termStarts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#searchForTermAt(index);

@@ -31,8 +31,8 @@ export interface ServerIdentity {
    */
   readonly longIds?: InheritedEtcdIds;
   /**
-   * The cluster version before the first log entry, which is the same at all members. Absent means 1. A snapshot's
-   * version takes precedence.
+   * The cluster version in effect before the first log entry. All members have the same value, and absent means 1. A
+   * member that has a snapshot uses the version in the snapshot instead.
    */
   readonly firstVersion?: number;
 }

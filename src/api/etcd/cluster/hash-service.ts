@@ -88,8 +88,10 @@ function hashKvHandler(
 }
 
 /**
- * Hashes the keys at `revision`. Members with the same compacted revision get the same hash. The store is pinned
- * synchronously, because a snapshot may replace it in any later turn.
+ * Hashes the keys at `revision`. Members with the same compacted revision get the same hash.
+ *
+ * In any later turn, the member may install a snapshot, which replaces `machine.store`. So the first step of hashing
+ * runs synchronously, and pins the store against which `revision` was checked.
  */
 function hashAt(
   { machine, queue }: EtcdContext,

@@ -106,7 +106,7 @@ async function sendChunks(
 
 /**
  * Streams a range that is sorted by a field other than the key. The whole range must be read and sorted before the
- * first chunk is sent. The order is ascending, as in Range.
+ * first chunk is sent. Only requests without a sort order get here. They are sorted in ascending order, which is also Range's default.
  */
 async function sendRangeSortedByNonKeyField(
   { queue, headerEncoder }: EtcdContext,

@@ -198,8 +198,9 @@ function createKeepAliveMethod(context: EtcdContext): Method {
     const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST_FIELDS.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
-      // An empty reply is normally REPLY_ASKING_TO_RETRY_RENEWAL. The exception is lease id 0: protobuf omits zeros, so its
-      // request and its response are both empty.
+      // The leader asks for a retry by sending an empty reply (REPLY_ASKING_TO_RETRY_RENEWAL). But protobuf omits
+      // zeros, so for lease id 0 both the request and the regular reply are empty. An empty request is therefore not
+      // retried.
       if (fields.length > 0 || leaderRequest.length === 0) return decodeTtls(new MessageCursor(fields));
     }
     throw etcdError("request timed out");

@@ -116,8 +116,8 @@ export class FilteredEvents {
 }
 
 /**
- * Encodes the events of all watches. Values are read straight into chunks, and watches that receive the same events at
- * about the same time share those chunks.
+ * Encodes the events of all watches. A batch of events is encoded into one buffer, called a chunk, and the values are
+ * read straight into that buffer. Watches that receive the same events at about the same time share the chunks.
  */
 export class WatchResponseEncoder {
   readonly #headerEncoder: ResponseHeaderEncoder;

@@ -30,7 +30,7 @@ export function formatUndoPlan(tally: UndoTally): string {
 
 /**
  * Returns the final report of an undo. `tally` counts the keys that were written or skipped. If the undo had nothing to
- * write, the caller passes the tally of the plan.
+ * write, the caller passes `undo.plannedTally`, the counts made while planning the undo.
  */
 export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;

@@ -40,7 +40,7 @@ export const watchCommand = clientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
-    // An empty key watches the smallest possible key, "\0".
+    // If the user passes an empty key without --prefix, watch the smallest possible key, "\0".
     const range = toKeyAndRangeEnd(key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64), prefix);
     return {
       kind: "job",

@@ -79,8 +79,8 @@ export function lazyArchiveSource(location: string, values: RestoreFlagValues): 
 }
 
 /**
- * Returns the archive at `path`; null if `path` is null or names a snapshot file. Throws UsageError if --at or
- * --from-cluster is given without an archive. `needed` names the missing argument in that message.
+ * Returns the archive at `path`; null if `path` is null or names a snapshot file. If --at or --from-cluster is given
+ * without an archive, throws a UsageError such as "--at needs --restore ARCHIVE". `needed` is the text after "needs".
  */
 export function detectArchiveToRestore(
   path: string | null,

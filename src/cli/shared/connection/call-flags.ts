@@ -37,8 +37,10 @@ export function connectionFlagsForAdvice(
   const user = "user" in given ? login?.name : null;
   const files = Object.fromEntries(CREDENTIAL_PATH_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
-  // etcdctl refuses a flag if the matching ETCDCTL_* variable is also set, so such a flag is normally omitted. The flag
-  // is kept if the user typed it, or if the variable may refer to a different cluster.
+  // etcdctl refuses a flag if the matching ETCDCTL_* variable is also set. So the suggested etcdctl command normally
+  // omits the flag and relies on the variable. But the variable may have the wrong value: the user may have overridden
+  // it with a flag, or it may refer to a different cluster. In those cases the suggestion keeps the flag despite the
+  // conflict.
   const isNeeded = ([name]: readonly [string, unknown]): boolean =>
     name in given ||
     "address" in given ||

@@ -29,7 +29,7 @@ const TUPLE_LENGTH_BY_SECTION: Readonly<Record<AuthSectionName, number>> = {
   userRoles: 2,
 };
 
-/** Returns the users and roles as the items of each snapshot section. */
+/** Serializes the users and roles for a snapshot. Returns one [name, items] pair per snapshot section. */
 export function authSectionItems(
   state: AuthState,
 ): readonly (readonly [AuthSectionName, readonly SectionItem[]])[] {

@@ -33,7 +33,8 @@ export function* permissionsNeededForOperation(
       const lease = operation.lease ?? NO_LEASE;
       if (checked?.has(lease)) return;
       checked?.add(lease);
-      // Attaching a key to a lease needs write access to all keys of the lease, because revoking it deletes them all.
+      // Attaching a key to a lease needs the same permission as revoking the lease: write access to every key that is
+      // already attached.
       return yield* permissionsNeededForLease(lease, store);
     }
     case "delete": {

@@ -34,7 +34,10 @@ const MAX_RESULT_KEYS_FIELD = 32;
 const TIME_FIELD = 41;
 const AUTHOR_FIELD = 42;
 
-/** The tags are precomputed, because `readCommand` compares each field's tag with most of them. */
+/**
+ * The protobuf tags of a command's fields. They are precomputed, because `readCommand` tests most of these constants
+ * for every field that it reads.
+ */
 const KEY_TAG = bytesTag(KEY_FIELD);
 const VALUE_TAG = bytesTag(VALUE_FIELD);
 const ROUTER_ID_TAG = integerTag(ROUTER_ID_FIELD);

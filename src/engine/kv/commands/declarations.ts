@@ -62,7 +62,7 @@ interface CommandDeclaration<C extends CommandContent> {
    * exceeded, or the NOSPACE alarm is active.
    */
   mayAddData(command: C): boolean;
-  /** Returns every key that the command may set. Quotas count these keys and values. */
+  /** Returns every put that the command may perform. Quotas count the keys and values of these puts. */
   possiblePuts(command: C): readonly PossiblePut[];
   /**
    * Returns whether the command changes user data. A continuous backup counts as out of date only if such a command has

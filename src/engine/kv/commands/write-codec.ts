@@ -7,7 +7,7 @@ import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.t
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { KeyValueToPut } from "./command.ts";
 
-/** The fields of a message Write, as views of its bytes. */
+/** The key and value of a protobuf `Write` message. Both point into the encoded message, and are not copies. */
 export interface EncodedWrite {
   readonly key: Buffer;
   readonly value: Buffer;

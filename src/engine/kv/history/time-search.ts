@@ -2,15 +2,16 @@
  * Finds the revision or log entry at a given time, even if clocks have jumped (rule H7 in src/RULES.md).
  *
  * The timestamps are split into runs, each of which ascends without a long gap. If time jumps backwards between two
- * runs, a clock was wrong: either it was ahead before the jump, or it was behind afterwards. The clock usually also
- * jumped forwards at the other end of that period, which shows as a gap at least as long as the backward jump.
+ * runs, a clock was wrong. Usually that clock also jumped forwards: either it jumped ahead and was later set back, or
+ * it jumped back and was later set forward. The forward jump shows as a gap at least as long as the backward jump.
  *
- * The runs between the backward jump and the nearest such gap are suspect, and their timestamps are ignored. The
- * nearest gap may just be idle time, however. Runs up to the farthest such gap are therefore also suspect, but only if
- * a clock error in them would change the answer.
+ * The runs between the backward jump and the nearest gap of that length are suspect: their real times count as unknown.
+ * The nearest gap may just be idle time, however. Runs up to the farthest gap of that length are therefore also
+ * suspect, but only if a clock error in them would change the answer.
  *
  * Example: three runs cover 10:00-10:05, 11:05-11:10 and 10:10-10:20. The one-hour jump back matches the one-hour gap,
- * so the middle run is suspect. A search for 10:07 returns all positions of that run as candidates.
+ * so the middle run is suspect. Any of its positions could have been written at 10:07, so a search for 10:07 returns
+ * all of them as candidates.
  */
 
 /**

@@ -132,7 +132,7 @@ export function* visitCopiedVersionsAndLeases(
 }
 
 /**
- * Returns whether applying the command to `store` would give each key the same revision and version numbers as in the
+ * Returns whether applying `step` to `store` would give each key the same revision and version numbers as in the
  * source cluster.
  */
 export function stepContinuesHistory(store: RevisionStore, step: StandbyStep): Steps<boolean> {

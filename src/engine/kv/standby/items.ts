@@ -1,4 +1,7 @@
-/** Encodes the payload of a standby step as repeated protobuf fields: 1 is a key version (etcd's KeyValue), 2 is a lease. */
+/**
+ * Encodes the data in a `StandbyStep`, the command that copies data into a standby. The data consists of repeated
+ * protobuf fields: 1 is a key version (etcd's KeyValue), 2 is a lease.
+ */
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";

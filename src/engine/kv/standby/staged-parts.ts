@@ -19,7 +19,7 @@ export class StagedStandbyChunks {
   readonly #tables: StoreTables;
   /** Maps each chunk's number, counted from 0, to the id of its record in the version table. */
   readonly #versionIdByChunkNumber = new Map<number, VersionId>();
-  /** The empty key that the records of all staged parts share, or 0 until that key is allocated. */
+  /** A chunk has no key, so the records of all chunks refer to one shared empty key. This is 0 until that key is allocated. */
   #refToEmptyKey: KeyRef = 0;
 
   constructor(tables: StoreTables) {

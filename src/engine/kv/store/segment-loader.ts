@@ -29,8 +29,8 @@ export interface SegmentList {
 }
 
 /**
- * Loads one segment of a checkpoint, and rejects inconsistent records. The store must already have its revisions, its
- * leases and all earlier segments.
+ * Loads one segment of a checkpoint, and rejects inconsistent records. The checkpoint's current and compacted revision
+ * numbers, its leases and all its earlier segments must already be loaded into the store.
  */
 export class SegmentLoader {
   readonly segment: KeyValueSegment;

@@ -23,7 +23,10 @@ export interface StampState {
   readonly firstRevision: Revision;
   /** The cluster time according to the applied log entries, or 0 if none has carried a timestamp. */
   readonly clusterTimeMs: number;
-  /** The running CRC-32 of all blocks before the newest one, including freed blocks. */
+  /**
+   * The running CRC-32 of all stamp blocks before the newest one. It also covers blocks that were freed when their last
+   * key version was removed.
+   */
   readonly sealedBlocksChecksum: number;
   /** The newest block in encoded form, or an empty buffer if there is no block. */
   readonly newestBlock: Buffer;

@@ -25,7 +25,10 @@ const mutableAlgorithmThresholds = {
    * versions apart.
    */
   skipPointerSpacing: 16,
-  /** A key gets skip pointers only once a single lookup would create at least this many. */
+  /**
+   * A lookup of an old revision walks back through a key's versions, and leaves skip pointers for later lookups. A key
+   * gets its first skip pointers only when one walk is long enough to leave this many.
+   */
   minSkipPointers: 4,
   /**
    * The key index caches where it has recently found keys. That cache hashes only this many bytes at the end of a key,

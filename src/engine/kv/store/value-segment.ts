@@ -6,12 +6,12 @@
  *   float64       float64          float64   int64   uint32           uint32           uint32
  *
  * Numbers are little-endian. A deletion has version 0. A checkpoint stores the size and CRC-32 of both files, and lists
- * the dead records.
+ * the dead records: those that the store no longer uses. All other records are live.
  *
  * Internal records have an empty key and createRevision 0. Their `version` field gives the type of the value:
  *
  * - 1: a block of stamps (stamps.ts), which can appear in any segment. Since cluster version 3.
- * - 2 or more: a standby's staged part (staged-parts.ts). Since cluster version 4.
+ * - 2 or more: a chunk of data that a standby has yet to apply (staged-parts.ts). Since cluster version 4.
  *
  * There are two kinds of segments. Change segments hold the history, in revision order. Base segments hold older
  * versions, in any order. A key has at most one live record across all base segments.
@@ -121,7 +121,7 @@ export class KeyValueSegment {
   damageTracker: DamagedValues | null = null;
   /** The revision of the segment's last change. Always 0 if `predatesRetainedHistory`, because such segments hold no history. */
   lastRevision: Revision = 0;
-  /** The version of each record, or NO_VERSION for a dead one. */
+  /** The VersionId of each record, or NO_VERSION if the record is dead, which means that the store no longer uses it. */
   #versionIds: Uint32Array;
   #deadRecordBitmap: Buffer;
   #recordCount = 0;

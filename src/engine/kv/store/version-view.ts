@@ -20,8 +20,8 @@ export interface KeyVersionWithoutValue extends Omit<KeyVersion, "key" | "value"
 }
 
 /**
- * A reusable cursor that exposes one key version at a time. Allocating an object and a key string per version would
- * take a third of the time to encode a large response.
+ * A reusable cursor that exposes one key version at a time. It avoids allocating an object and a key string per
+ * version. Those allocations would account for a third of the time spent encoding a large response.
  */
 export class VersionView implements KeyVersionWithoutValue {
   readonly key: { bytes: Buffer; start: number; length: number } = { bytes: NO_BYTES, start: 0, length: 0 };

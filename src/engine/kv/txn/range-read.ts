@@ -139,7 +139,7 @@ export function* lazyRangeResult(
 /**
  * Returns whether the scan can stop at the request's limit, instead of reading the whole range to sort it. It can if
  * the result is sorted by key. It also can if the request has no sort order and no revision filter, because etcd then
- * applies the limit first and sorts only the remaining keys.
+ * applies the limit first and sorts only the keys within the limit.
  */
 function canStopScanAtLimit(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasRevisionFilters(operation));

@@ -26,8 +26,8 @@ const IDLE_POLL_INTERVAL_MS = 1000;
  */
 const HASH_TIMEOUT_MS = 10_000;
 /**
- * A corruption check is repeated immediately if a member had already passed the log index to hash. This limits the
- * number of such retries in a row.
+ * A corruption check asks all members to hash their state at one log index. If a member has already applied later
+ * entries, the check is retried immediately, at most this many times in a row.
  */
 const MAX_IMMEDIATE_RETRIES = 3;
 /** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */

@@ -166,8 +166,9 @@ export class LeaderFitnessCheck {
     this.#stallsByFollower = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));
     if (starved >= needed) return "entriesDoNotArrive";
-    // A leader that cannot write normally waits for its followers to catch up, and then transfers its leadership.
-    // Without file descriptors that wait never ends, because the leader cannot read the entries that they need.
+    // When a leader is unable to write, it usually waits for its followers to catch up, and then transfers its
+    // leadership. If the leader has run out of file descriptors, that wait never ends, because it cannot read the
+    // entries that the followers need.
     if (isBlockedOnDescriptors && starved > 0 && this.#canAnotherVoterTakeOver(status))
       return "diskBlocksFollower";
     return cutOff >= needed ? "followersCannotCall" : null;

@@ -10,8 +10,8 @@ import type { NodeContext } from "../node-parts.ts";
 import type { Transport } from "../transport.ts";
 
 /**
- * No early election starts for this long after startup. That gives the member time to detect that another process uses
- * its id, or that its cluster has been replaced.
+ * For this long after startup, a peer that becomes reachable does not trigger an election. That gives the member time
+ * to detect that another process uses its id, or that its cluster has been replaced.
  */
 const STARTUP_CAMPAIGN_DELAY_MS = 150;
 
@@ -74,7 +74,7 @@ export class PeerReconnectDetector {
 
   /**
    * Briefly delays this member's campaign, so that the candidate that started the new term can win. If this member
-   * votes for the candidate, `tick` extends the delay. If it does not, the candidate's log is behind and the candidate
+   * votes for the candidate, `tick` extends the delay. If this member denies its vote, the candidate's log is behind and the candidate
    * may lose, so the delay stays short.
    */
   #giveOtherCandidateTimeToWin(term: Term): void {

@@ -46,7 +46,10 @@ export interface ArchiveReport {
   readonly gaps?: string;
   /** How long ago the last successful restore verification began. */
   readonly proofAgeMs?: number;
-  /** Whether the agent has only just started. Its `archivedIndex` is then not reliable yet, and is ignored for the lag. */
+  /**
+   * Whether the agent has only just started. Its `archivedIndex` is not reliable yet, so the member does not use it to
+   * compute the archive's lag.
+   */
   readonly isUnsure?: boolean;
   /**
    * Set if this cluster started empty, while the archive still holds the data of its predecessor. It is the id of the
@@ -88,7 +91,7 @@ interface TrackedArchive {
   archivedIndex: LogIndex;
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
   firstIndexNeededByAgents: LogIndex;
-  /** When the writes after `archivedIndex` were applied, the oldest first. */
+  /** The periods during which the writes after `archivedIndex` were applied, oldest first. */
   unarchivedWritePeriods: PeriodOfUnarchivedWrites[];
   report?: TimedReport;
   /**

@@ -177,7 +177,7 @@ export class LogFeed {
     return entries;
   }
 
-  /** Resolves to the hash of the present state, which is computed in steps. Rejects with RaftKvError "unavailable". */
+  /** Hashes the current state, spreading the work over several turns. Rejects with RaftKvError "unavailable". */
   async hashCurrentState(): Promise<{ readonly index: LogIndex; readonly hash: string }> {
     const { machine, clock } = this.#node;
     const nextTurn = async (): Promise<void> => {

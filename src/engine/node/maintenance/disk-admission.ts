@@ -44,8 +44,8 @@ export class DiskAdmission {
   /** Whether any follower reports low disk space. */
   #isAnyFollowerLowOnDisk = false;
   /**
-   * The free disk space that enough followers have to form a majority with this leader. With five voters, for example,
-   * it is the second largest amount that a follower has recently reported.
+   * A write needs disk space on enough followers to form a majority with this leader. With five voters, that takes two
+   * followers, so this field is the second largest free space that the followers have recently reported.
    */
   #bytesFreeOnMajorityOfDisks = Infinity;
   /**

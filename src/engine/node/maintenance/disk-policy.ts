@@ -1,5 +1,5 @@
 /**
- * The thresholds for disk space, as pure functions (rules I8, I9). The reserve is a file that holds the space needed to
+ * Defines the thresholds for disk space, and the pure functions that apply them (rules I8, I9). The reserve is a file that holds the space needed to
  * delete and compact on a full disk (storage/fs/reserve.ts). Available space is what remains for new data once the
  * reserve has its full size.
  */
@@ -85,8 +85,8 @@ export interface DiskBudget {
 /** Divides the disk space between the reserve and new data. */
 export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget {
   const { freeBytes, bytesInReserveFile, reserveUnitBytes } = disk;
-  // Freeing space on a full disk first takes space: a tombstone for each key, a copy of the live records of the segment
-  // being garbage-collected (up to two thirds of it), and two checkpoints.
+  // Deleting and compacting must write data before they free any space. They write a tombstone for each key, a copy of
+  // the live records of the segment being garbage-collected (up to two thirds of it), and two checkpoints.
   const bytes =
     disk.liveKeyBytesWithoutValues + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
   const cleanupBytes = Math.min(

@@ -2,12 +2,13 @@
  * Decides how long to keep the files that checkpoints have replaced. It passes the following needs to
  * storage/retention/retention-rule.ts, highest priority first:
  *
- *   - Repairs need old log files, which contain copies of values. The files are kept while a segment is damaged. A sole
- *     voter also keeps them until it has verified the new segments.
- *   - A backup archive needs the log from the first entry that it lacks, even if its agent stops reporting.
- *   - A follower needs the log from the first entry that it lacks, until a snapshot is cheaper.
- *   - A tool that copies the data directory lists the files first. If a listed file were deleted, the copy would
- *     contain neither that file nor its replacement.
+ * - Repairs need old log files, which contain copies of values. The files are kept while a segment is damaged. A sole
+ *   voter also keeps them until it has verified the new segments.
+ * - A backup archive needs the log from the first entry that it lacks, even if its agent stops reporting.
+ * - A follower needs the log from the first entry that it lacks, until a snapshot is cheaper.
+ * - A tool that copies the data directory needs recently replaced files. It lists the directory once, and then copies
+ *   the listed files. If one of them were deleted meanwhile, the copy would contain neither that file nor its
+ *   replacement.
  *
  * These needs are not persisted. After a restart, all remaining files are kept until the needs are known again.
  */

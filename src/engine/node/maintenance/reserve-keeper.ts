@@ -6,8 +6,8 @@ import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-po
 const MEASURE_INTERVAL_MS = 1000;
 const LOW_DISK_MEASURE_INTERVAL_MS = 100;
 /**
- * The disk is measured again once this member has used this fraction of the space available for new data. Counting this
- * member's writes is not enough, because several members may share a disk.
+ * A member cannot compute the free space from its own writes, because other members may fill the same disk. So it
+ * measures the disk again early: once it has used this fraction of the space available for new data.
  */
 const FREE_SHARE_USED_BEFORE_REMEASURING = 1 / 16;
 

@@ -101,9 +101,11 @@ export class StoreMaintenance {
   }
 
   /**
-   * Whether applying must pause because puts with `ignore_value` have copied more than MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE chunks
-   * of values into memory. It is false while a segment write waits to be retried on a full disk, because applying later
-   * entries may free space.
+   * Whether applying must wait for the running segment write, because puts with `ignore_value` have copied more than
+   * MAX_CHUNKS_COPIED_FOR_IGNORE_VALUE chunks of values into memory.
+   *
+   * If the segment write fails on a full disk, applying continues until the write is retried, because later entries may
+   * free space.
    */
   get #haveIgnoreValuePutsCopiedTooMuch(): boolean {
     if (this.#segmentWriteInProgress === null) return false;

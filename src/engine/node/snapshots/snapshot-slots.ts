@@ -4,7 +4,8 @@
  * own slot, shortly before the log reaches the snapshot threshold. So the log never exceeds the threshold, and no
  * coordination is needed.
  *
- * Example: with 3 voters and a threshold of 8,192 entries, the slots repeat every 1,024 indexes. Starting from an empty
+ * Example: with 3 voters and a threshold of 8,192 entries, the six slots repeat every 1,024 indexes (an eighth of the
+ * threshold), counted from index 0. Starting from an empty
  * log, the voters snapshot at about 7,168, 7,510 and 7,851.
  */
 import type { LogIndex } from "../../raft/entry.ts";

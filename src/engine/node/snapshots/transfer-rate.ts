@@ -1,6 +1,6 @@
 import type { NodeContext } from "../node-parts.ts";
 
-/** Keeps all snapshots and old entries that a leader sends within `transferBytesPerSecond`. */
+/** Limits the combined rate at which a leader sends snapshots and old entries to `transferBytesPerSecond`. */
 export class TransferRateLimiter {
   readonly #node: Pick<NodeContext, "clock" | "snapshots">;
   #nextSendAtMs = 0;

@@ -37,8 +37,8 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
  */
 const MAX_PADDING_BYTES = 128 * 1024;
 /**
- * A log file is padded only if the padding would hold this many appends of the size just written. Otherwise padding is
- * not worth its cost.
+ * Padding is worth its cost only if several later appends fit into it. So a log file is padded only if the padding
+ * would be at least this many times as large as the latest append.
  */
 const MIN_APPENDS_TO_FIT_IN_PADDING = 8;
 /**

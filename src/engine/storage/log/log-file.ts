@@ -218,7 +218,7 @@ function readEntries(
   }
 }
 
-/** Throws unless the record at `offset`, which should contain entry `index` and cannot be read, is a torn write. */
+/** Called when the record of entry `index`, at `offset`, cannot be read. Throws unless the cause is a torn write. */
 function throwUnlessTornWrite(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
   if (laterRecordProvesSync(bytes, offset)) {
     throw corruptFileError(

@@ -74,8 +74,9 @@ export class LostValueSearch {
   }
 
   /**
-   * Searches a values file, with at most one scan per anchor length. Skips the anchors in `failedAnchors`, and adds to it
-   * those that locate nothing in this file.
+   * Searches a values file for the lost values by looking for their neighbours. Neighbours of equal length share one
+   * scan of the file. Skips the neighbours in `failedAnchors`, and adds to that set each neighbour that locates nothing
+   * in this file.
    */
   async searchInValuesFile(file: ReadableFile, failedAnchors: Set<string>): Promise<void> {
     const all = [...this.#neighboursByLostValue.values()].flatMap((anchors) => anchors.values().toArray());

@@ -32,8 +32,8 @@ export class KeyIndex {
   /** The leaves of the index. Each holds pairs of a KeyRef and the key's latest VersionId, sorted by key. */
   readonly #leaves: Uint32Array[] = [new Uint32Array(2 * MAX_KEYS_PER_LEAF)];
   /**
-   * Holds the key bytes of each leaf's lower bound. A table of their own keeps these keys close together, which reduces
-   * CPU cache misses.
+   * Holds the key bytes of each leaf's lower bound. They are stored apart from the other keys so that they lie close
+   * together in memory, which reduces CPU cache misses.
    */
   readonly #lowerBoundKeys = new KeyTable();
   /** The inclusive lower bound of each leaf's keys. The first leaf's bound is never read. */

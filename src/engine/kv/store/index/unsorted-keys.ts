@@ -104,7 +104,8 @@ export class KeyIndexBuilder {
    */
   #sortKeyIds(): Uint32Array {
     const count = this.#keyCount;
-    // Use the native 64-bit sort: the high half holds the 4 key bytes, and the low half the KeyId.
+    // Use the native 64-bit sort. An element's high half holds the key's first 4 bytes after the common prefix, and its
+    // low half holds the KeyId.
     const pairs = new BigUint64Array(count);
     const halves = new Uint32Array(pairs.buffer);
     for (let at = 0; at < count; at++) halves[2 * at] = at + 1;

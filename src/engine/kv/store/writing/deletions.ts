@@ -115,7 +115,7 @@ export class KeyDeleter {
 
   /**
    * Adds tombstones to the in-memory index and history. Until their records are written, they are provisionally
-   * assigned to the segment `handle`.
+   * assigned to the segment that `handle` identifies.
    */
   #addTombstonesToIndex(
     places: readonly IndexPosition[],

@@ -123,8 +123,8 @@ export class StoreWriter {
   }
 
   /**
-   * Commits the running transaction. The revision advances only if something changed. Its time and author are recorded
-   * unless `author` is null.
+   * Commits the running transaction. If it changed something, it creates a new revision. That revision is stamped with
+   * the time and `author`, unless `author` is null.
    */
   commit(author: ByteString | null = null): void {
     if (this.#txnChangeCount > 0) this.#store.stamps.add(this.#revision + 1, this.#txnChangeCount, author);
