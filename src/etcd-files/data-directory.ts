@@ -199,8 +199,9 @@ function findWalIndexMissingFromDatabase(
 ): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
   /**
-   * The leases for which this backward scan has already seen a later entry. An earlier grant of such a lease no longer
-   * matters. An earlier revoke does, because it deletes keys.
+   * The leases that have appeared so far in the scan, which goes from the newest entry to the oldest. An older grant of
+   * one of these leases is not checked, because the newer entry supersedes it. An older revoke is still checked,
+   * because it also deletes the lease's keys.
    */
   const decided = new Set<bigint>();
   const has = (change: EtcdLog["changes"][number]): boolean => {

@@ -35,7 +35,10 @@ export type ImportProgressCallback = (
 
 const DATABASE_ALIGNMENT_BYTES = 512;
 const MAX_ETCD_MINOR_VERSION = 7;
-/** Buckets that every etcd database has. They are required, so that a corrupt bucket name is not mistaken for an empty bucket. */
+/**
+ * Buckets that every etcd database has. If a bucket's name is corrupt, the bucket is not found and reads as empty. The
+ * import requires these buckets, so that it does not silently drop their data.
+ */
 const NEEDED_BUCKETS = [BUCKETS.key, BUCKETS.meta, BUCKETS.lease, BUCKETS.auth, BUCKETS.users, BUCKETS.roles];
 
 /** Verifies the SHA-256 at the end of a snapshot, if there is one. Rejects with RaftKvError. */

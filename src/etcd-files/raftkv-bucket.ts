@@ -3,10 +3,10 @@
  * position, retry ids, sessions, the token signing key, the passwords' auth revisions, and each revision's time and
  * author. etcd ignores the bucket, and keeps it.
  *
- *   line-00000000 …   the lines of a snapshot file (snapshot-file.ts) of the state without its keys and leases
+ *   line-00000000 …   the state except keys and leases, in the format of snapshot-file.ts, one line per entry
  *   revision          the store's revision when the bucket was written, in decimal digits
- *   stamps            if there are any: the content of the section "stamps" (kv-state.ts), in JSON
- *   stamps-00000000 … the earlier blocks of stamps (stamp-block.ts)
+ *   stamps            the JSON section "stamps" (kv-state.ts) with the newest block of stamps; absent without stamps
+ *   stamps-00000000 … all older blocks of stamps (stamp-block.ts)
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
@@ -89,9 +89,10 @@ export async function mergeRaftkvBucket(
   const written = Number(bolt.get(RAFTKV_BUCKET, STORE_REVISION_KEY)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written))
     throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
-  // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` checks only whether etcd has
-  // saved a cluster version, but etcd can apply writes before it does so. Look for changes in the history instead of
-  // comparing store revisions, because etcdutl can bump the revision without a write.
+  // The bucket is stale if etcd has applied writes since the export. `readRaftkvBucket` usually detects that etcd has
+  // run, because etcd saves its cluster version in the file. But etcd can apply writes before it saves the version, so
+  // look for new writes in the history too. A higher store revision would not prove a write, because etcdutl can bump
+  // the revision.
   const hasChanges = store.history.firstChangeSince(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);

@@ -30,7 +30,7 @@ const CHANGE_KINDS_TO_ALWAYS_COLLECT: ReadonlySet<WalChange["kind"]> = new Set([
 export interface EtcdLog {
   readonly memberId: HexMemberOrClusterId;
   readonly clusterId: HexMemberOrClusterId;
-  /** The newest walpb.Snapshot: index, term, and from 3.5 on the members. */
+  /** The newest walpb.Snapshot. It holds an index and a term. In etcd 3.5 and later, it also lists the members. */
   readonly latestSnapshotRecord: Buffer;
   /** The highest log index that is known to be committed. */
   readonly commitIndex: number;

@@ -64,8 +64,9 @@ export class DelayedCalls {
 }
 
 /**
- * Returns whether to resend a rate-limited call. The member rejects such a call when the frontend's timeout runs out,
- * but the client's deadline may allow a longer wait.
+ * Returns whether to resend a rate-limited call. The frontend sends each call with its own timeout. The member delays
+ * the call until that timeout is nearly over, and then rejects it. The client's deadline may be later, and leave time
+ * for another attempt.
  */
 export function shouldRetryRateLimited(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,

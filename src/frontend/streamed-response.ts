@@ -29,7 +29,7 @@ const RESPONSE_STALLED_ERROR = new GrpcError(STATUS.unavailable, "the server has
 const STREAMING_STARTED: CallEnd = { error: null, isUnprocessed: false };
 const MESSAGE_LENGTH_ERROR = new GrpcError(STATUS.internal, "the answer is not one message");
 
-/** A unary call whose response is buffered, streamed in chunks or cancelled, depending on its size. */
+/** A unary call whose response is either buffered whole or streamed in chunks. `ShouldBuffer` chooses by the response's size. */
 export class StreamedResponse implements ResponseHandler {
   readonly call: ClientCall;
   /** Called when the call has ended for any reason. */

@@ -1,4 +1,7 @@
-/** Compares how much data --force-new-cluster and a restore from an archive would keep after a loss of quorum. */
+/**
+ * After a loss of quorum, an operator can use --force-new-cluster or restore an archive. This module compares how much
+ * data each choice would keep.
+ */
 import {
   ARCHIVE_NAME_PREFIX_FOR_ACCEPTED_LOSS,
   type ArchiveStatus,

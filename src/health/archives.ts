@@ -102,8 +102,9 @@ export function archiveWarnings(
 /**
  * Returns a note about past periods that an archive cannot restore, or null if there are none.
  *
- * Such a gap cannot be fixed, and lasts for the whole retention period. As a warning, it would fail `raftkv check` for
- * days and hide new problems. If the latest state cannot be restored, the agent reports that separately as a fault.
+ * A gap is only a note, because it cannot be fixed and lasts for the whole retention period. A warning would make
+ * `raftkv check` fail for days, and hide new problems. If the latest state cannot be restored, the agent reports that
+ * separately as a fault.
  */
 export function describeArchiveGap(archive: ArchiveStatus): string | null {
   if (archive.gaps === undefined) return null;

@@ -22,7 +22,7 @@ export interface MemberLabeler {
   shortLabelFor(ids: readonly number[], separator?: string): string;
 }
 
-/** Names members for commands and probes, such as "Server 1 (m2)". */
+/** Returns the labeler that commands and health probes use. Its labels look like "Server 1 (m2)". */
 export function createLabelerShowingIds(members: readonly NamedMember[]): MemberLabeler {
   return {
     labelAtSentenceStart: (id) => `Server ${id}${parenthesizedMemberName(members, id)}`,

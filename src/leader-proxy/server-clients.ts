@@ -129,7 +129,7 @@ export class MemberRpcClients {
     return status.id === id && status.clusterId === this.#clusterId;
   }
 
-  /** Closes all connections. Outstanding calls still get their replies. */
+  /** Refuses new calls, and closes each connection once its in-flight calls have ended. */
   close(): void {
     for (const { client } of this.#connections) client.close();
   }

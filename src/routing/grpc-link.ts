@@ -1,4 +1,7 @@
-/** Implements LeaderLink over the RPCs Forward and AskLeader, with the conversions for both ends. */
+/**
+ * Implements LeaderLink over the RPCs Forward and AskLeader. Also converts their messages to and from the wire format,
+ * for both the follower and the leader.
+ */
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
@@ -145,8 +148,8 @@ export class GrpcLeaderLink implements LeaderLink {
 
   #classifySendError(client: Client, { code, cause }: RaftKvError): NoReplyCause {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
-    // Reconnect after a denial, in order to authenticate again. The leader rejects a connection's credential if it was
-    // created before the leader started.
+    // Reconnect after a denial, so that a new credential is created. A leader that has restarted rejects all
+    // credentials from before its restart.
     const isCurrent =
       client === this.#clients?.clientForWrites || client === this.#clients?.clientForAskLeader;
     if (code === "permissionDenied" && isCurrent) this.close();

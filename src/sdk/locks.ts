@@ -280,7 +280,10 @@ export async function* observe(
   }
 }
 
-/** Resolves when the keys may have changed after a revision, or when the signal is aborted. */
+/**
+ * Waits for a change in `range` with a revision above `after`. Also resolves on a compaction, a transient error or an
+ * abort, so the caller must check the keys again.
+ */
 export async function waitForNextChange(
   connection: FailoverConnection,
   range: Range,

@@ -124,8 +124,8 @@ export function skipIfInvalidValue<Item>(
 }
 
 /**
- * Adds `toJSON`, because JSON.stringify throws on the bigint `lease`. It is not enumerable, so clones and comparisons
- * ignore it.
+ * Adds a `toJSON` method, because JSON.stringify throws on the bigint `lease`. The method is not enumerable, so clones
+ * and comparisons ignore it.
  */
 function withToJson<Item extends Entry<unknown>>(entry: Item): Item {
   return entry.lease === undefined ? entry : Object.defineProperty(entry, "toJSON", { value: entryToJson });

@@ -52,8 +52,8 @@ export class ClientGate {
   }
 
   /**
-   * Delays client calls until `ended` resolves. The caller must resolve it within seconds: to true to run the calls, or
-   * to false to refuse them. Health checks are not delayed.
+   * Delays client calls until `ended` resolves, which must happen within seconds. The calls run if the result is true,
+   * and are refused if it is false. Health checks are not delayed.
    */
   delayCallsUntil(ended: Promise<boolean>): void {
     this.#pendingDecisionOnDelayedCalls = ended.then((mayServe) => {

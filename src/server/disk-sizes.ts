@@ -1,6 +1,6 @@
 import type { OperatingSystem } from "./system.ts";
 
-/** Resolves to the free space on the directory's disk; null if the file system reports none. */
+/** Resolves to the free space on the directory's disk; null if it cannot be measured. */
 export async function freeDiskBytes(system: OperatingSystem, directory: string): Promise<number | null> {
   return (await system.diskSize(directory))?.freeBytes ?? null;
 }

@@ -11,7 +11,10 @@ import type { ServerStatus } from "../net/wire/wire.ts";
 import type { MemberComponents } from "./options.ts";
 
 const PEER_POLL_INTERVAL_MS = 500;
-/** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
+/**
+ * Poll faster without a leader. If the peers' DNS is stale, they may be unable to ask for this member's vote until it
+ * announces its IP address.
+ */
 const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_OWN_IP_TIMEOUT_MS = 2000;
 /**

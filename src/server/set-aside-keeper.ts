@@ -1,8 +1,8 @@
 /**
  * Deletes a member's set-aside files, after verifying every value in the files that replaced them (rule P15). Unless
  * disk space is low, the latest `MAX_RETAINED_DIRECTORIES` directories are kept for a day, so that an operator can undo
- * a repair. A sole voter deletes only garbage-collected segments, because no other member can confirm that its current
- * files are complete.
+ * a repair. A sole voter has no other member to confirm that its current files are complete. It therefore deletes a
+ * set-aside directory only if the directory holds nothing but garbage-collected segments.
  *
  * Files that may contain writes missing from the cluster are never deleted. `raftkv check` reports them until an
  * operator removes them.

@@ -44,8 +44,9 @@ const AGENT_FAILOVER_DURING_TAKEOVER_MS = 15_000;
 const STARTUP_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_TIMEOUT_MS = 1000;
 /**
- * A starting agent assumes that it is in a crash loop if the stored `logEntriesMs` exceeds this value. That is the rate
- * limiter's debt for calls that add an entry to the source's log, such as the login at each start.
+ * Each start of an agent logs in, which adds an entry to the source's Raft log. For each entry, the rate limiter adds
+ * waiting time to the stored debt `logEntriesMs` (rpc/budget.ts). If a starting agent finds a debt above this value, it
+ * assumes that it is in a crash loop.
  */
 const RATE_DEBT_IMPLYING_CRASH_LOOP_MS = 20_000;
 
@@ -210,8 +211,8 @@ export class StandbyAgent {
     const writer = (this.#writer = await StandbyWriter.acquireWriteAccess(parts, this.#standby, state));
     try {
       const { budget } = parts.source;
-      // Wait until the rate limiter allows another connection to the source. "follow run --reload" ends the wait by
-      // replacing this agent as the standby's writer.
+      // Wait until the rate limiter allows another connection to the source. Meanwhile, "follow run --reload" may take
+      // away this agent's right to write to the standby. That sets `writer.failure`, which ends the wait.
       while (
         budget.waitBeforeReconnectMs > 0 &&
         writer.failure === null &&

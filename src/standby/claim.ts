@@ -126,7 +126,7 @@ export class StandbyWriter implements Disposable {
     return this.#notes.phase;
   }
 
-  /** The state that the standby returned for the last write. */
+  /** The standby's state, as reported in the reply to this writer's latest write. */
   get state(): StandbyState {
     return requireDefined(this.#state, "a claim begins with a step");
   }
@@ -191,8 +191,9 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Uploads encoded keys and leases in chunks, if they are too large for one write. Resolves to the fields of the final
-   * write, which applies all chunks atomically. Calls must not overlap.
+   * Splits encoded keys and leases into chunks that fit into one write, and uploads all but the last. Resolves to the
+   * last chunk and the number of uploaded chunks. The caller sends both in a final write, which applies all chunks
+   * atomically. Calls must not overlap.
    */
   async uploadInChunks(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];

@@ -10,7 +10,7 @@ const LIST_LEASES_RPC = typedRpc("etcdserverpb.Lease", "LeaseLeases");
 const LEASE_TTL_RPC = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const MAX_PARALLEL_TTL_CALLS = 32;
 const MAX_LEASES_PER_WRITE = 32_768;
-/** On average, at most one cached TTL is fetched again in this interval. */
+/** Cached TTLs are refetched at least this far apart on average. Refreshing 1,000 leases thus takes at least 10 s. */
 const MIN_TTL_REFETCH_SPACING_MS = 10;
 /** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
 const ID_HASH_PRIME = 2_654_435_761n;

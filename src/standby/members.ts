@@ -1,6 +1,6 @@
 /**
- * Lists and probes the source's members. They are identified by id, because an advertised address, such as localhost,
- * may lead to another server from this machine.
+ * Lists and probes the source's members. A member may advertise an address, such as localhost, at which this machine
+ * reaches a different server. Members are therefore identified by id, not by address.
  */
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
 import { raftKvErrorOrRethrow, nullIfRaftKvError, RaftKvError } from "../base/errors.ts";

@@ -70,8 +70,8 @@ export async function fetchAuthEnabledAndRevision(
   const { dependencies, source, writer } = context;
   const revision = source.isRaftKv ? null : await source.fetchMetric("etcd_debugging_auth_revision");
   if (revision !== null) {
-    // Disabling authentication increments etcd's auth revision, but enabling it does not. So if the revision is
-    // unchanged, a stored "enabled" is still correct, whereas a stored "disabled" must be probed again.
+    // Disabling authentication increments etcd's auth revision. So if the notes say that it was enabled at this same
+    // revision, it is still enabled. Enabling it does not increment the revision, so only a probe can detect that.
     const isEnabled =
       writer.notes.users.authEnabledAndRevision.endsWith(`true ${revision}`) ||
       (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
@@ -238,7 +238,10 @@ export async function copyUsersFromSnapshot(
   }
 }
 
-/** Resolves to whether fencing this source would let unauthorized clients change its users. */
+/**
+ * etcd before 3.6 checks no permissions while it is fenced, so any client could change its users. Resolves to whether
+ * this source may be affected.
+ */
 export async function fenceDisablesPermissionChecks(
   { dependencies, source }: Omit<FollowContext, "writer">,
   standby: RpcTarget,
@@ -267,7 +270,7 @@ export async function mightBeFencedAndSkippingAuth(context: FollowContext): Prom
 }
 
 /**
- * Leaves an unfinished takeover, and returns to the phase "following". If the fence disabled the source's permission
+ * Abandons an unfinished takeover, and returns to the phase "following". If the fence disabled the source's permission
  * checks, anybody could have changed its users. In that case the standby stops copying users, unless they are proven to
  * be unchanged.
  */

@@ -11,7 +11,7 @@ export const LOST_LOG_TAIL_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
   "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
 
-/** Strips the advice for operators from an error message, for damage that is repaired automatically. */
+/** Strips the advice for operators from an error message. The advice is not needed if the member repairs the damage itself. */
 export function withoutAdvice(message: string): string {
   return message.replace(`. ${RESTORE_COPY_ADVICE}`, "").replace(`. ${LOST_LOG_TAIL_ADVICE}`, "");
 }

@@ -81,7 +81,7 @@ export function damagedCopyName(number: number, name: string, series: DamagedCop
   return `${series}-${number}-${name}`;
 }
 
-/** Returns the number in a name from `damagedCopyName`; null for any other name. */
+/** Parses a name that `damagedCopyName` built for `series`, and returns its number. Returns null for any other name. */
 export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): number | null {
   const [, found, number] = DAMAGED_COPY_PATTERN.exec(name) ?? [];
   return found === series ? Number(number) : null;

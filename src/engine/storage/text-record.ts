@@ -16,7 +16,7 @@ export function checksumText(checksum: number): string {
   return checksum.toString(16).padStart(8, "0");
 }
 
-/** Returns the line for a JSON text, its newline included. */
+/** Encodes `json` as one line: a checksum, a space, the JSON and a newline. */
 export function encodeTextRecord(json: string): Buffer {
   const line = Buffer.from(`${CHECKSUM_PLACEHOLDER} ${json}\n`);
   writeChecksum(line, line.subarray(CHECKSUM_PREFIX_BYTES, -1));

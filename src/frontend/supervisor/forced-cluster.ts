@@ -6,8 +6,9 @@
  *   2. Set the other servers' files aside, so that their ids can be used for new members.
  *   3. Write the new cluster to cluster.json.
  *
- * A frontend runs steps 2 and 3 whenever it finds a survivor in its directory. That completes the procedure after a
- * crash, or after `raftkv --mode server --force-new-cluster`.
+ * After step 1, the survivor's state file lists the old cluster in `formerClusters`. A starting frontend looks for
+ * that, and runs steps 2 and 3 if they are still due. This completes the procedure after a crash, or after `raftkv
+ * --mode server --force-new-cluster`.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { fillDefaultAddresses } from "../../leader-proxy/cluster.ts";

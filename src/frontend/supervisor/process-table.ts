@@ -59,7 +59,7 @@ export class ProcessTable {
     return line !== undefined && this.#parseServerCommandLine(line)?.id === id;
   }
 
-  /** Returns whether the process is a server in the state directory of another frontend. */
+  /** Returns whether the process is a server whose --state-dir belongs to another frontend. */
   async belongsToOtherFrontend({ pid }: SupervisedProcess): Promise<boolean> {
     const line = await readCommandLine(pid);
     if (line === undefined || this.#parseServerCommandLine(line) !== null) return false;

@@ -36,9 +36,9 @@ export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: M
  *   <stateDir>/server_<i>.replaced-<time>/server_<i>.json    the state file, which is moved first
  *   <stateDir>/server_<i>.replaced-<time>/server_<i>/        the log and snapshots
  *
- * A crash between the two moves leaves a log without a state file. The server cannot start from that log, and another
- * call sets it aside. Resolves to the new directory, or to null if there were no files. Rejects with RaftKvError
- * "failedPrecondition" while a process has the files locked, or with "io".
+ * A crash between the two moves leaves a log without a state file. The server cannot start from that log. Calling this
+ * function again sets the log aside too. Resolves to the new directory, or to null if there were no files. Rejects with
+ * RaftKvError "failedPrecondition" while a process has the files locked, or with "io".
  */
 export async function setServerAside(
   fs: FileSystem,

@@ -42,7 +42,7 @@ export class Peer {
   lastDialFailure: PeerDialFailure | null = null;
   /** The newest connection on which the member confirmed its identity. */
   lastVerifiedDial: DialSuccess | null = null;
-  /** An IP address at which the member was seen, although its host name does not resolve to it. */
+  /** An IP address at which the member was seen, but which DNS does not return for the member's host name. */
   observedIpNotInDns: string | null = null;
   /**
    * Further IP addresses to try while this member is unreachable. Members can swap IP addresses. A dial then reaches

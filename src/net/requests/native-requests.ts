@@ -1,4 +1,4 @@
-/** The requests of raft.proto that touch keys, or have a codec of their own. */
+/** The `RequestSpec`s for raft.proto. A method needs one if it accesses keys or has a custom codec. */
 import { HISTORY_CHANGES_RPC } from "../wire/history-codec.ts";
 import type { ChangesQuery } from "../../engine/kv/history/history-types.ts";
 import { type EncodedWrite, splitKeyAndValue } from "../../engine/kv/commands/write-codec.ts";

@@ -6,8 +6,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
 /**
- * A request may contain this many varints (tags, lengths and numbers) for each operation that a transaction may have.
- * Without this limit, decoding a request with millions of tiny fields would stall a leader for a second.
+ * The varints (tags, lengths and numbers) in a request are limited to this number times the maximum number of
+ * operations in a transaction. Without this limit, decoding a request with millions of tiny fields would stall a leader
+ * for a second.
  */
 const MAX_VARINTS_PER_OPERATION = 25;
 

@@ -63,7 +63,7 @@ interface DualClockTime {
 
 const INFINITELY_LONG_AGO: DualClockTime = { monotonicMs: -Infinity, wallMs: -Infinity };
 
-/** The entries from one listing of the keys, updated by the watch that follows it. */
+/** The entries from one listing of the keys, plus the changes that a watch has delivered since. */
 interface StagedCache<Value> {
   readonly replica: MirrorEntries<Value>;
   /** `replica` has received all changes up to this revision. Readers see them only after `#publishStagedChanges`. */

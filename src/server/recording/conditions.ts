@@ -18,7 +18,7 @@ export class HealthChangeRecorder {
   readonly #dependencies: RecorderDependencies;
   #lastPollMonotonicMs: number;
   #lastPollWallClockMs: number;
-  /** When the disk was last seen full; null if the journal says that it has space. */
+  /** When the disk was last seen full. Null at first, and again once a "diskHasSpace" event is recorded. */
   #diskLastFullAtMs: number | null = null;
   /**
    * The last seen state of each archive, by name, and when that state began. Once the state is in the journal,

@@ -64,8 +64,8 @@ export class IncidentTracker {
   }
 
   /**
-   * Loads from the journal the past crashes, and the last start that may have lost writes, such as a restore. Call it
-   * once the journal's file has been read.
+   * Finds the member's past crashes in the journal. Also finds the last start that may have lost writes, such as a
+   * restore. Call it once the journal's file has been read.
    */
   loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);

@@ -36,7 +36,7 @@ export class JournalRecorder {
   readonly #files: MemberFiles;
   readonly #node: Node;
   readonly #eventBroadcastsInFlight = new Set<Promise<unknown>>();
-  /** The recorders that poll; null until the member serves. */
+  /** The recorders that poll the node for changes of leadership and health; null until the member serves. */
   #pollingRecorders: {
     readonly leadership: LeadershipRecorder;
     readonly conditions: HealthChangeRecorder;

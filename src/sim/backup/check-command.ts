@@ -55,8 +55,8 @@ export async function runCheckCommandAndVerifyVerdict(
     await machine.stop();
     machine.start();
   }
-  // Ignore the warning that an archive has several histories. The simulated operator keeps them all, and restores the
-  // one that the warning names.
+  // Ignore the warning that an archive has several histories, because the simulated operator never deletes a history.
+  // The warning says which --from-cluster selects the running cluster's history, and the operator restores with that.
   const faults = problems.filter(({ kind }) => kind !== "backupAmbiguous");
   if (faults.length > 0) return faults.map(({ text }) => text);
   for (const [at, machine] of site.machines.entries()) {
@@ -98,8 +98,8 @@ export async function runCheckCommandAndVerifyVerdict(
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );
-      // The archive has the writes, but not in the history that `check` names. This is not a violation yet, because the
-      // backup agent notices a second history only when it next lists the archive.
+      // The archive has the writes, but not in the history that `raftkv check` advises restoring. This is not a
+      // violation yet, because the backup agent notices a second history only when it next lists the archive.
       unproven.push(`${name} needs a choice of a history, but check names ${id ?? "none"}`);
     }
   }

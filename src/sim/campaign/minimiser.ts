@@ -41,7 +41,10 @@ export interface MinimiserOptions {
 
 const DEFAULT_MINIMISER_OPTIONS: MinimiserOptions = { maxAttempts: 1000, followingSeedsToTry: 5 };
 
-/** Returns the smallest run that it finds, which may be the failing run itself. */
+/**
+ * Reduces the settings of `failing`, such as the number of servers, for as long as the same property is violated.
+ * Returns the original run if no reduced run violates it.
+ */
 export async function minimiseFailingRun(
   failing: FailingRun,
   attempt: SimulationRunner,

@@ -25,7 +25,10 @@ const UNKNOWN_TERM: Term = 0;
 export class ExpectedDisk {
   #entryTerms: Term[] = [];
   #snapshotIndex: LogIndex = 0;
-  /** The index of a snapshot that is being installed. The log after it may already be gone. */
+  /**
+   * The index of a snapshot that is being installed. An installation discards the whole log, so even the entries after
+   * this index may already be gone.
+   */
   #indexOfSnapshotBeingInstalled: LogIndex | null = null;
   /** The `entryKey` of every entry that was ever durable, including entries that were truncated later. */
   readonly #everDurableEntries = new Set<number>();
@@ -250,8 +253,8 @@ export class ExpectedDisk {
    */
   #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
-    // A server that has joined or rejoined abstains until its log reaches both the index and the term in
-    // `abstainsUntil`. So it abstains long enough if just one of the two is beyond its last durable entry.
+    // A server that has joined or rejoined keeps abstaining while its log is behind `abstainsUntil` in index or in
+    // term. Check that a log ending at the last durable entry would still be behind.
     if (hasLostEnd !== true)
       return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
     return !isLessUpToDate(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });

@@ -1,6 +1,6 @@
 /**
- * Checks that a member resends a timed-out write when it sends other writes (rule F7). Clients cannot check this: they
- * would only see a timeout, which faults cause as well.
+ * Checks that a member resends a timed-out write when it sends other writes (rule F7). To a client, a missing resend
+ * looks like any timeout from an injected fault, so the check observes the member instead.
  *
  * Example with a link timeout of 500 ms: a member forwards write A at 0 ms and write B at 600 ms. B is applied but A is
  * not, which shows that A never reached the log. The member must resend A with its next writes.

@@ -318,8 +318,8 @@ export const FAULT_PAIRS_TO_COVER: readonly FaultPair[] = FAULT_KINDS_FOR_PAIRWI
 );
 
 /**
- * Two faults count as overlapping if they begin within this time of each other. Most faults are shorter, but some last
- * up to 3 s.
+ * Two faults count as overlapping if they begin within this time of each other. This is only an approximation: most
+ * faults end sooner, and some last up to 3 s.
  */
 const FAULT_OVERLAP_WINDOW_US = 500_000;
 

@@ -4,7 +4,7 @@
  *   its log becomes short when snapshots are taken
  *   its directory contains only the files that it uses
  *   the disk space of deleted keys comes back
- *   its history of changes is within its limits, or its retention
+ *   its history of changes obeys the auto-compaction retention if one applies, or else the history limits
  *   it accepts as many calls at once as its limits allow, and no more (rule I3)
  *   it takes a snapshot whenever it is asked for one
  */

@@ -1,6 +1,6 @@
 /**
  * What operators do while random faults happen: they add, promote and remove servers, and transfer leadership.
- * Each request goes to a server that claims to lead, takes its time on the network, and may fail.
+ * Each request goes to a server that claims to lead. The request is subject to network latency, and may fail.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { check } from "../checks/violation.ts";

@@ -23,7 +23,7 @@ const MIN_FAULT_DURATION_US = 50_000;
 const MAX_FAULT_DURATION_US = 3_000_000;
 /** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
 const FAULT_START_SPREAD_US = 200_000;
-/** The longest delay between a server's reaching a crash point and its crash. */
+/** A server crashes at most this long after it reaches an armed crash point. */
 const MAX_DELAY_AFTER_CRASH_POINT_US = 50_000;
 /** A full disk has at most this much free space left. */
 const FULL_DISK_MAX_FREE_BYTES = 2000;
@@ -255,8 +255,9 @@ export class RandomFaults {
   }
 
   /**
-   * Returns whether a majority of the voters, not counting this server, has this server's whole log on intact disks.
-   * Only then is it safe for the server to lose entries and still vote.
+   * Returns whether enough other voters have this server's whole log on intact disks. They must be a majority of all
+   * voters: with three voters, both others are needed. Only then is it safe for the server to lose entries and still
+   * vote.
    */
   #canSafelyLoseLogEntries({ id }: SimServer): boolean {
     const { checks } = this.#cluster;

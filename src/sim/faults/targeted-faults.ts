@@ -2,17 +2,17 @@
  * One fault at a time in a healthy cluster. Each must be handled as listed (the codes name rules in src/RULES.md):
  *
  *   a follower is cut off, cut off from the leader, or paused   the leader stays (E7, E9, E11)
- *   a follower falls behind the leader's log                    it gets a snapshot, follows the leader while it is sent
+ *   a follower falls behind the leader's log                    it gets a snapshot, stays a follower during the transfer
  *                                                               (S6), and catches up although clients write. Then the leader
  *                                                               sends it as many messages at once as before (R7)
  *   a follower loses the end of its log                         the leader sends it again (R5)
- *   a snapshot skips a put that a follower has forwarded        the follower answers its client (F7)
+ *   a follower gets its own forwarded put via a snapshot        the follower answers its client (F7)
  *   there is no disk space for a snapshot                       no partial snapshot is left (see idle-servers.ts)
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
  *   the leader's disk fills during a checkpoint                 lagging followers still get the checkpoint, and a
  *                                                               follower takes over (P6)
- *   the store fills all disks                                   deleting and compacting free space again (I8)
+ *   the store fills all disks                                   space is freed by deletions and a compaction (I8)
  *   a follower loses its disk, or its latest state file,        it is rebuilt or rejoins, and votes again (P9)
  *     or the end of its log is damaged, also after a power loss
  *   two leaders are cut off, one after the other, each with     the first one's entry replaces the later one (Raft figure 8)
@@ -23,7 +23,7 @@
  *   the leader is paused with an unreplicated removal and put   it reports neither as done (C2)
  *
  *   the leader cannot be called, or its entries are lost        it steps down (E13)
- *   the links of the leader are narrow                          it commits a large put, and keeps its term (R12)
+ *   the leader's bandwidth is very low                          it commits a large put, and keeps its term (R12)
  *   reads from the leader's disk are slow                       it answers a long read, and keeps its term (E14)
  *   leadership is transferred, and members change               see targeted-membership-changes.ts
  *   the only voter restarts with a slow disk                    it leads, although it takes longer to save its vote than an

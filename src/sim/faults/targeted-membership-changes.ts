@@ -57,7 +57,7 @@ function transferLeadership(healed: HealedCluster): void {
   let outcome: string | null = null;
   for (let attempt = 0; attempt < MAX_REQUEST_ATTEMPTS && outcome !== "done"; attempt += 1) {
     // Count only the elections during the last attempt. If an earlier attempt timed out just after sending TimeoutNow,
-    // the leader accepted writes again, which may have caused an extra election.
+    // the leader accepted writes again. The target's log then fell behind, so it may have lost that election.
     candidacies = follower.server.electionsStarted;
     outcome = healed.runUntilSettled(leader.node.transferLeadership(to))?.kind ?? null;
   }

@@ -64,8 +64,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     context.faultImpact.addEffects(machine, "markBehind");
     machine.losePower();
     const undo = await loseLastSectors(context, machine);
-    // Keep the member down while the others elect a leader and replicate. It may not notice its lost writes, and could
-    // otherwise vote for a follower that lacks them too.
+    // The member may not notice that it has lost writes. If it restarted at once, it could vote for a follower that
+    // lacks them too. So keep it down until the others have elected a leader and replicated the writes.
     await context.site.sleep(ELECTION_WAIT_MS);
     machine.start();
     return undo;

@@ -121,13 +121,15 @@ export class WriteLedger {
   }
 
   /**
-   * Returns the writes whose values recovery may be unable to find, because the keys file that gives their offsets is
-   * damaged. Checks only `set-aside-` directories, because a server repairs the keys files that it still uses.
+   * Returns the writes whose values recovery may be unable to find. A segment's keys file has one record per value,
+   * with the value's length. If that file is damaged, a value can be intact although its offset is unknown.
    *
-   * A write is left out of the result if recovery can still compute the offset of its value in one of two ways:
-   * - From the lengths of all earlier values. The keys file must be intact up to and including the write's record.
-   * - From the next value, which a scan finds by its checksum (engine/storage/rebuild/anchor-search.ts). Both values
-   *   and their records in the keys file must be intact.
+   * Recovery has two ways to compute the offset. A write is returned only if both fail:
+   * - Add up the lengths of all earlier values. The keys file must be intact up to and including the write's record.
+   * - Find the following value by scanning for its checksum (engine/storage/rebuild/anchor-search.ts), and count back
+   *   from there. Both values and their records in the keys file must be intact.
+   *
+   * Only `set-aside-` directories are checked, because a server repairs the keys files that it still uses.
    */
   #writesWithLostValueOffsets(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();

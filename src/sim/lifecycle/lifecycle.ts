@@ -1,5 +1,5 @@
 /**
- * A lifecycle run tests whole server processes: `startServer` itself runs on simulated machines, with operator mistakes
+ * This simulation tests whole server processes: `startServer` itself runs on simulated machines, with operator mistakes
  * and failing disks. These faults break the assumptions of the checks in checks/. So the run checks only the responses
  * to clients (clients.ts), the bytes on the volumes (ledger.ts), and the state that each start recovers
  * (obligations.ts). exposure.ts decides which combinations of faults may lose writes.

@@ -8,8 +8,8 @@ import { incidentWarnings } from "../../health/incidents.ts";
 import type { ClusterSite } from "./site.ts";
 
 /**
- * A member on a full disk must be able to start if it can release a reserve file larger than this. This size far
- * exceeds all other files of a simulated member.
+ * A member on a full disk must be able to start if its reserve file is larger than this. All other files of a simulated
+ * member are far smaller, so releasing the reserve frees more space than a start can need.
  */
 const SUFFICIENT_DISK_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTUP_WAIT_MS = 1000;

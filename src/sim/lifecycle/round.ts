@@ -39,7 +39,7 @@ const REPAIRABLE_FAULTS = [
  * and to repair it.
  */
 const PAUSE_CHOICES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
-/** How long to wait for recovery after faults so severe that the cluster need not recover. */
+/** After very severe faults, the cluster may recover but is allowed to stay down. The round waits this long to find out. */
 const BEST_EFFORT_RECOVERY_WAIT_MS = 10_000;
 /** The delay after one member stops or starts, before the next member does. It is enough for an election and a few calls. */
 const DELAY_BETWEEN_STOPS_OR_STARTS_MS = 2000;
@@ -97,7 +97,7 @@ export class FaultRound {
     return isHealthy;
   }
 
-  /** Runs a round with a single damaged file. It is fast, and a cluster of several members must always recover fully. */
+  /** Runs a short round that damages a single file. A cluster of several members must always recover fully from that. */
   async runSingleFault(): Promise<boolean> {
     const { random, settings } = this.#site.environment;
     const kind = random.pick(REPAIRABLE_FAULTS);

@@ -38,8 +38,8 @@ export interface DeadEnd {
 }
 
 /**
- * A step of the search. It is either the access to linearize next, or "leave", which allows the register's current
- * value to be overwritten.
+ * A step of the search: either the access to linearize next, or "leave". With "leave", the search stops linearizing
+ * accesses that read the register's current value, and goes on to the writes that overwrite it.
  */
 type SearchMove = RegisterAccess | "leave";
 
@@ -211,7 +211,10 @@ class LinearizationSearch {
     return [...swaps.filter(({ mustLinearize }) => mustLinearize), "leave", ...optional];
   }
 
-  /** Returns the compare-and-swaps that expect `currentValue` and can be linearized next, one for each new value. */
+  /**
+   * Returns the compare-and-swaps that expect `currentValue` and can be linearized next. If several write the same
+   * value, only the first to complete is returned.
+   */
   #candidateCasAccesses(currentValue: RegisterValue): readonly RegisterAccess[] {
     if (currentValue.unlinearizedReaderCount === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
@@ -285,7 +288,7 @@ class LinearizationSearch {
   }
 }
 
-/** Updates `kept`, which maps each value to the write of that value that completes first. On a tie, the existing entry stays. */
+/** `kept` holds one write per value. Stores `access` there, unless the kept write of the same value completes no later. */
 function keepEarliestCompleted(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.valueWritten === null) return;
   const first = kept.get(access.valueWritten);

@@ -1,6 +1,6 @@
 /**
- * Computes etcd's response to an operation, and the resulting changes. It favours simplicity over speed: every range is
- * a sorted list of all its keys.
+ * Computes etcd's response to an operation, and the resulting changes. It favours simplicity over speed: to evaluate a
+ * key range, it always builds a sorted list of all keys in the range.
  */
 import { byteStringOf } from "../../base/byte-string.ts";
 import { unreachable } from "../../base/assert.ts";

@@ -22,7 +22,7 @@ import { KeyHistory } from "./key-history.ts";
 import { applyModelAuthChange, type ModelAuthState } from "./users.ts";
 import type { UsageLimit, LimitSubject } from "../../engine/kv/limits.ts";
 
-/** The number of NOSPACE in etcd's AlarmType enum. */
+/** The value of NOSPACE in etcd's AlarmType enum. */
 export const NOSPACE_ALARM = 1;
 
 export interface ModelLease {

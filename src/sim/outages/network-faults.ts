@@ -88,7 +88,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<
   rebooted: (context) => reboot(context, pickFromMajority(context)),
 };
 
-/** Returns one member of the majority, several, or all. */
+/** Picks one, two or all of the machines in `majority`, which are the members that stay intact and connected. */
 function pickFromMajority({ site, majority }: NetworkFaultContext): readonly SimMachine[] {
   const { random } = site.environment;
   return random.shuffle(majority).slice(0, random.pick([1, 2, majority.length]));

@@ -37,7 +37,7 @@ export class ManualDisk {
     return this.#pendingBatches.length;
   }
 
-  /** Whether there are writes that can become durable. */
+  /** Whether writes are pending, and the disk has space for them. */
   get canFlush(): boolean {
     return !this.isFull && this.pendingBatchCount > 0;
   }

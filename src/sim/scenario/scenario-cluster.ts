@@ -266,9 +266,9 @@ export class ScenarioCluster extends ManualCluster {
   }
 
   /**
-   * Makes server `id` campaign. The clocks of `voters` are first advanced far enough to allow a pre-vote. Vote requests
-   * to `voters` are delivered and answered, and those to other servers are dropped. If the candidate wins, its first
-   * messages as leader stay in flight.
+   * Makes server `id` campaign. A voter refuses a pre-vote if it has recently heard from a leader, so the clocks of
+   * `voters` are first advanced to the minimum election timeout. Vote requests to `voters` are delivered and answered,
+   * and those to other servers are dropped. If the candidate wins, its first messages as leader stay in flight.
    */
   campaign(id: MemberId, voters: readonly MemberId[]): void {
     assert(this.server(id).status.role !== "leader", `server ${id} leads already`);

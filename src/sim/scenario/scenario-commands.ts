@@ -39,7 +39,7 @@ export class ScenarioCommands {
   #cluster: ScenarioCluster | null = null;
   readonly #onClusterStarted: (cluster: ScenarioCluster) => void;
 
-  /** Calls `onStart` with the cluster once it is set up. */
+  /** `onStart` is called later, when the first command after the script's setup starts the cluster. */
   constructor(onStart: (cluster: ScenarioCluster) => void) {
     this.#onClusterStarted = onStart;
   }

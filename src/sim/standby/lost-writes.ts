@@ -35,8 +35,8 @@ export async function loseWrites(pair: SourceAndStandby, loss: WriteLossFault): 
   await pair.stopReloadThenAwaitCatchUp();
   await loss(source, async () => {
     await workload.sendRandomWrites();
-    // Lose at least three revisions, because up to two may be lease expiries. The same leases can expire again after
-    // the rollback and recreate identical revisions, which would leave no loss to detect.
+    // The random writes use two leases, so up to two lost revisions may be lease expiries. Both leases can expire again
+    // after the rollback and recreate identical revisions, which would leave no loss to detect. So lose at least three.
     await workload.writeUntilRevision(checker.standbyRevision + 3);
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.waitForStandbyCatchUp();

@@ -22,7 +22,7 @@ const WATCH_FIELD_NUMBERS = { create: 1, startRevision: 3, fragment: 8 } as cons
 export class SourceTrafficChecker {
   /** The number of calls that all `raftkv follow` processes have made to the source. */
   callCount = 0;
-  /** When agents have asked for snapshots. */
+  /** The time of each snapshot request from an agent. */
   readonly snapshotRequestTimesMs: number[] = [];
   onSnapshotRequested: () => void = () => {};
   /**

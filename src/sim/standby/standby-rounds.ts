@@ -32,8 +32,9 @@ export class StandbyFaultRounds {
     const { random, settings, faultCounter, fail } = source.environment;
     const kinds = STANDBY_REPLICATION_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.bootstrap(), standby.bootstrap()]);
-    // Write a key that is never deleted. If the source compacts past the standby's revision, the agent needs such a key
-    // to verify that the two clusters have not diverged.
+    // Write a key that is never deleted. If the source compacts past the standby's revision, the agent cannot compare
+    // their histories. It compares old keys that both clusters still have instead (standby/ancestry-check.ts), so at
+    // least one must exist.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await workload.sendRandomWrites();
     workload.checkStandbyUntilTakeover().catch(fail);

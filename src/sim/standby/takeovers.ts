@@ -133,8 +133,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Changes the source in ways that create no revision. Grants a lease just before the source is fenced, and adds a
-   * user afterwards.
+   * Changes the source in two ways that create no revision: grants a lease just before the fence is raised, and adds a
+   * user while the source is fenced.
    */
   async #changeSourceWhileFenced(): Promise<void> {
     const { workload, checker } = this.#clusters;

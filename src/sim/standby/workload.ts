@@ -214,7 +214,10 @@ export class StandbyWorkload {
     return true;
   }
 
-  /** Returns a random write request. Every value is unique, so a source that was rolled back never repeats a Put that it lost. */
+  /**
+   * Returns a random write request. Every value is unique. If a rolled-back source could repeat a lost Put exactly, its
+   * history would match the standby's again, and hide the rollback.
+   */
   #randomWriteRequest(): SimEtcdRequest {
     const { random } = this.#source.environment;
     const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];

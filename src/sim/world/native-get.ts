@@ -6,8 +6,8 @@ import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
 
 /**
- * Returns the handler of Get in RaftKV's own API, which does its own authorization. That method reports errors inside
- * its reply. The handler rethrows them as gRPC errors, which the simulated clients expect.
+ * Returns a handler for Get in RaftKV's own API. It calls `getValue`, which checks permissions itself and reports
+ * errors inside the reply. The handler throws those errors as gRPC errors, which the simulated clients expect.
  */
 export function createNativeGetHandler(
   parts: Pick<KeyValueServiceContext, "node" | "authorizer" | "clock">,

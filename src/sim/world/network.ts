@@ -57,7 +57,7 @@ export class SimNetwork {
   settings: NetworkSettings;
   readonly idleConnections: SimIdleConnections;
 
-  /** `endpointOf` returns the server `id` if it is running. */
+  /** `endpointOf` returns a server's endpoint, or null if the server is not running. */
   constructor(
     environment: Pick<SimEnvironment, "timeline" | "random" | "faultCounter" | "recordTraceEvent">,
     settings: NetworkSettings,
@@ -295,7 +295,7 @@ export function addressOfAddedServer(id: MemberId): string {
   return `spare-${id}:9001`;
 }
 
-/** Returns whether the member's configured address leads to the simulated server with its id. */
+/** Returns whether the member can be reached at its configured address in the simulated network. */
 function hasValidAddress({ id, address }: Member): boolean {
   return address === "" || address === addressOfAddedServer(id);
 }

@@ -156,8 +156,8 @@ export class SimServer implements PeerEndpoint {
   }
 
   /**
-   * Counts the unanswered client calls that the server accepted as leader. Excludes reads accepted after `untilUs`, and
-   * all reads while committed entries remain to be applied.
+   * Counts the unanswered client calls that the server accepted as leader. A read counts only if it was accepted before
+   * `untilUs`, and the server has applied all committed entries.
    */
   countPendingClientCalls(untilUs: number): number {
     return this.#state.kind === "running" ? countUnansweredClientCalls(this.#state, untilUs) : 0;

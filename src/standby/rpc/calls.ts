@@ -9,7 +9,7 @@ export type RpcTarget = Pick<ClusterLink, "call">;
 
 export const STATUS_RPC = typedRpc("etcdserverpb.Maintenance", "Status");
 
-/** Only root may call UserList, so calling it forces a login. etcd writes the call to its log. */
+/** Only root may call UserList, so calling it forces a login. Each call costs etcd an entry in its Raft log. */
 export const USER_LIST_RPC = typedRpc("etcdserverpb.Auth", "UserList");
 
 export const ALL_KEYS_REQUEST = { key: Buffer.of(0), range_end: Buffer.of(0) } as const;

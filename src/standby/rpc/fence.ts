@@ -38,8 +38,8 @@ export async function corruptAlarmMemberIds(source: RpcTarget): Promise<readonly
 }
 
 /**
- * Resolves to whether the source has a CORRUPT alarm for the member id `fence`. Rejects with RaftKvError if it has one
- * for any other member id.
+ * Resolves to whether this standby's fence is raised. The fence is a CORRUPT alarm for a made-up member id, which is
+ * passed as `fence`. Rejects with RaftKvError if the source has a CORRUPT alarm for any other id.
  */
 export async function isFenceAlarmRaised(source: RpcTarget, fence: bigint): Promise<boolean> {
   const alarms = await corruptAlarmMemberIds(source);

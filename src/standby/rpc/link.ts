@@ -31,7 +31,7 @@ const IDLE_CONNECTION_TIMEOUT_MS = 5000;
 const KEY_READ_OVERHEAD_BYTES = 256;
 /**
  * Matches the gRPC paths of the agent's calls that etcd writes to its Raft log. `#addsLogEntry` handles two exceptions:
- * etcd does not log an empty login, and RaftKV logs none of the agent's Auth calls.
+ * etcd does not log a login with an empty name and password, and RaftKV logs none of the agent's Auth calls.
  */
 const RPC_ADDS_RAFT_ENTRY_PATTERN = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
@@ -107,7 +107,7 @@ export class ClusterLink implements Disposable {
   isRaftKv = false;
   /** Whether the last call of `fetchMetric` has found a value. */
   didLastMetricFetchSucceed = false;
-  /** True if every member runs at least the connected member's minor version of etcd. Null until first checked. */
+  /** False if some member runs an older minor version of etcd than the member at `address`. Null until first checked. */
   noMemberRunsOlderMinorVersion: boolean | null = null;
   readonly rateLimiter: SourceRateLimiter | null;
   readonly #connectionOptions: ClusterLinkOptions;

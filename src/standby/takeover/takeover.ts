@@ -2,10 +2,11 @@
  * Performs a takeover, after which the standby accepts writes instead of the source. Each phase is saved in the
  * standby, so an interrupted command can be run again.
  *
- * 1. Become the standby's writer, catch up, and enter the phase "fenced".
+ * 1. Take the exclusive right to write to the standby (`StandbyWriter`), and catch up. Save the phase "fenced" in
+ *    advance, to record that the source may be fenced from now on.
  * 2. Fence the source. Copy the last revisions, leases and users, and enter "sealed".
  * 3. Keep checking that the source does not change, until all its members are stopped.
- * 4. Open the standby for writes. This fails if --abort has run, because --abort becomes the standby's writer.
+ * 4. Open the standby for writes. This fails if --abort has run, because --abort takes the exclusive right away.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { raftKvErrorOrRethrow, RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";
@@ -61,9 +62,9 @@ import {
  */
 const AGENT_REPORT_WAIT_MS = 1500;
 /**
- * The longest time that a majority of the source's members may run without the takeover verifying the fence. Beyond it
- * the takeover fails, because the fence may have been lifted unnoticed. The time is enough for an election or a
- * restart. The limit counts as exceeded at once if a majority may be running but none of its members can be reached.
+ * While a majority of the source's members may be running, somebody could lift the fence. The takeover fails if it has
+ * not verified the fence for this long, which is enough for an election or a restart. This grace period applies only
+ * while at least one running member can be reached.
  */
 const MAX_TIME_WITH_FENCE_UNVERIFIED_MS = 15_000;
 

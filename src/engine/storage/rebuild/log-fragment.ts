@@ -24,7 +24,7 @@ export interface SparseLog {
   readonly terms: Map<LogIndex, Term>;
 }
 
-/** What is readable of one log file. */
+/** The entries that could be read from one log file, which may be damaged. */
 export interface LogFragment extends SparseLog {
   readonly firstIndex: LogIndex;
   /** Whether the file has records whose indexes and terms cannot come from one log. */

@@ -219,8 +219,9 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string, bump:
   // Keep the attributes of the lost members, so that their ids count as used and are not given to new members.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
-  // The new cluster skips one log index, at which the former cluster may have a real entry. Add a no-op of term 0 to
-  // the lineage there, so that the two clusters' lineages differ.
+  // The new cluster starts from a checkpoint at the next log index, in a new term. It has no entry at that index, but
+  // the former cluster may have one. Add a no-op of term 0 to the lineage there, so that the two clusters' lineages
+  // differ.
   const recorder = new LineageRecorder(old.lineage);
   recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } });
   return {

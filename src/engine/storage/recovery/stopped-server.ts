@@ -1,6 +1,6 @@
 /**
- * Reads a stopped server's data without a cluster to say which entries are committed. The whole log is treated as
- * committed: a follower learns of a commit later than the client does, so any entry may have been acknowledged.
+ * Reads a stopped server's data. No leader can be asked which entries are committed, so the whole log is treated as
+ * committed. A follower learns of a commit later than the client does, so any entry may have been acknowledged.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";

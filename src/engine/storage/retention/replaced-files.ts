@@ -55,7 +55,7 @@ export class ReplacedFiles {
     return this.#files.length === 0;
   }
 
-  /** Returns the size of the log files that have the entry `from` or later ones. */
+  /** Returns the total size of the log files that contain an entry with an index of at least `from`. */
   logBytesFrom(from: LogIndex): number {
     return totalFileBytes(this.#files.filter(({ lastIndex }) => lastIndex >= from));
   }
@@ -105,7 +105,10 @@ export class ReplacedFiles {
       if (entryOffsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
   }
 
-  /** Takes over a replaced segment or checkpoint file, whose name is never reused. Rejects with file system errors. */
+  /**
+   * Tracks a replaced segment or checkpoint file, or deletes it if it need not be kept. Keeping it cannot block a new
+   * file, because these file names are never reused. Rejects with file system errors.
+   */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
     return this.#trackOrDelete([
       { kind, path, bytes, replacedAtMs: this.retentionPolicy.nowMs(), lastIndex: 0 },

@@ -34,8 +34,8 @@ export class GrowingFile {
   }
 
   /**
-   * Syncs the data written so far, so that the next `sync` is faster. Unlike `sync`, it does not fail if the file has
-   * been deleted, because the segment may still be repaired before the next `sync`.
+   * Syncs the data written so far, so that the next `sync` is faster. Unlike `sync`, it does not fail if somebody has
+   * deleted the file. The data need not be durable yet, and a repair may replace the lost file before the next `sync`.
    */
   flushDirtyPages(): Promise<void> {
     return this.#enqueueSync(() => this.#file.sync().catch(ignoreVanishedFileError));

@@ -89,8 +89,8 @@ export async function verifyPart(part: FileFromOffset, sum: SizeAndChecksum): Pr
 }
 
 /**
- * Loads a segment's keys into the store. The caller must then attach the files from which the segment is read. Rejects
- * with RaftKvError.
+ * Loads a segment's keys into the store. The returned segment has no files to read from yet: the caller sets its
+ * `keys.file` and `values.file`. Rejects with RaftKvError.
  */
 export async function loadSegment(
   store: RevisionStore,

@@ -213,7 +213,10 @@ export class ValueFiles {
     return this.#enqueue(() => this.#closeSegments(segments));
   }
 
-  /** Closes the files, unless `keepsValues` is set. Unused files are left for the next start to delete. */
+  /**
+   * Closes the segment files. With `keepsValues` they stay open, so that in-flight requests can still read values. The
+   * files of obsolete segments stay on disk until the next start deletes them.
+   */
   close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
       this.#segmentNumbersOnDisk.clear();

@@ -71,7 +71,7 @@ export class ClientCall implements StreamListener {
    */
   #pacer: UploadPacer | null = null;
   /**
-   * The total number of bytes that the pacer had sent when the last of this request left the send queue. Once that many
+   * The total number of bytes that the pacer had sent when this request's last byte left the send queue. Once that many
    * bytes are acknowledged, the server has read the whole request.
    */
   #pacedBytesSentAtRequestEnd = Infinity;
@@ -144,8 +144,8 @@ export class ClientCall implements StreamListener {
   }
 
   /**
-   * Cancels the client's deadline timer. The server likewise stops enforcing the deadline once it has begun to send a
-   * unary response.
+   * Cancels the client's deadline timer, so that a large unary response can be read slowly. Call it once the response
+   * has begun to arrive. By that time, the server has stopped enforcing the deadline too.
    */
   dropDeadline(): void {
     if (this.#deadlineTimer !== null) clearTimeout(this.#deadlineTimer);

@@ -57,7 +57,7 @@ export interface ClientConnection {
   close(reason: string): void;
 }
 
-/** Makes the connections and calls of one client. */
+/** A factory for one client's connections and call objects. */
 export interface Connector {
   nowMs(): number;
   /** Runs `action` asynchronously. */

@@ -11,7 +11,7 @@ import type { ByteStream } from "../tcp-socket.ts";
 
 const NO_HEADER_FIELDS: CacheableHeaders = [];
 
-/** Buffers one plain HTTP/2 request, passes it to the HTTP handler, and sends the response. */
+/** Buffers one non-gRPC HTTP/2 request, passes it to the HTTP handler, and sends the response. */
 export class HttpCall extends EventEmitter implements StreamListener {
   readonly #connection: ByteStream;
   readonly #stream: Stream;

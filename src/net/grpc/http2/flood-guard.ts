@@ -38,7 +38,10 @@ export class FloodGuard {
     this.#lastDecayAtMs = nowMs();
   }
 
-  /** Counts useless frames. Throws ConnectionError if there were too many. */
+  /**
+   * Counts frames that carry no useful data, such as PING and RST_STREAM. Throws ConnectionError if they exceed the
+   * rate limit.
+   */
   chargeUselessFrames(frames = 1): void {
     this.#uselessFrameCount += frames;
     if (this.#uselessFrameCount <= MAX_USELESS_FRAME_BURST) return;

@@ -225,8 +225,8 @@ export class Outbox implements Task {
       if (stream === undefined) break;
       stream.isQueuedForSend = false;
       if (!this.#sendFairShareOfStream(stream)) continue;
-      // With pacing, finish this stream before the next, because a follower rejects log entries that arrive out of
-      // order.
+      // Streams normally take turns. But a paced connection may carry a leader's AppendEntries calls, and a follower
+      // rejects entries that arrive out of order. So with a pacer, finish this stream before the next.
       if (this.pacer === null) this.#enqueueStream(stream);
       else this.#enqueueStreamAtFront(stream);
     }

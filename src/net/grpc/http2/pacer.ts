@@ -186,7 +186,10 @@ export class UploadPacer {
     );
   }
 
-  /** The time by which the next PING ack would arrive even on the slowest supported link. Call timeouts count from this time. */
+  /**
+   * The time by which the next PING ack would arrive even on the slowest supported link. A slow upload times out only
+   * when the ack is overdue by the call's whole timeout.
+   */
   get nextAckDueAtMs(): number {
     return (
       this.#lastAckAtMs +

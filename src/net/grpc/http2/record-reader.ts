@@ -64,7 +64,10 @@ export abstract class LengthPrefixedRecordReader {
   /** Handles the record `bytes[at..end)`. */
   protected abstract onRecord(bytes: Buffer, at: number, end: number): void;
 
-  /** Continues the incomplete record, and returns the offset of the first unused byte. */
+  /**
+   * Adds bytes to `#partialRecord`, and delivers the record if it is now complete. Returns the offset of the first
+   * unused byte.
+   */
   #completePartialRecord(bytes: Buffer, start: number, end: number): number {
     let at = start;
     while (this.#partialRecord !== null && at < end) {
@@ -82,7 +85,10 @@ export abstract class LengthPrefixedRecordReader {
     return at;
   }
 
-  /** Copies bytes from `bytes[at..end)` to the incomplete frame or message, up to its end. Returns the number of bytes copied. */
+  /**
+   * Copies from `bytes[at..end)` to `#partialRecord`, and stops when the record has `#expectedBytes`. Returns the
+   * number of bytes copied.
+   */
   #append(bytes: Buffer, at: number, end: number): number {
     const byteLength = Math.min(end - at, this.#expectedBytes - this.#partialRecordBytes);
     const partialBytes = this.#partialRecordBytes + byteLength;

@@ -165,7 +165,8 @@ export class UploadDeadlockBreaker {
     }
     if (performance.now() - silence.exemptBytesUnchangedSinceMs < stallTimeoutMs / 5) return;
     this.#suspectedStall = null;
-    // The client may have cancelled the requests that held memory, which ends the deadlock.
+    // The stall is a deadlock: requests that hold memory are stuck behind requests that wait for memory. If the client
+    // has since cancelled the stuck requests, nothing needs to be refused.
     if (![...this.#streams].some(isReceivingMessage)) return;
     this.onRequestsRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)

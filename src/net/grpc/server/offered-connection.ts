@@ -27,8 +27,8 @@ export function acceptReverseConnections(port: number, take: ReverseConnectionHa
 }
 
 /**
- * Wraps a socket handler so that it detects reverse connections by their preamble. A preamble that is split across
- * reads is not detected; the sender then retries later.
+ * Wraps a socket handler so that it detects reverse connections, on which the side that dialed is the gRPC server. They
+ * begin with a preamble. If the preamble is split across reads, it is not detected, and the sender retries later.
  */
 export function withReverseConnections(plain: SocketHandler<TcpSocket>): SocketHandler<TcpSocket> {
   return {

@@ -208,8 +208,8 @@ export class ServerCall implements StreamListener {
   }
 
   /**
-   * Marks the call's handler as running, so that the call counts against its connection's limits even after a reset.
-   * `end` or `fail` must follow.
+   * Marks the call's handler as running. The call then counts against its connection's limits even if the client resets
+   * its HTTP/2 stream. `end` or `fail` must follow.
    */
   markHandlerRunning(): void {
     this.#isHandlerRunning = true;

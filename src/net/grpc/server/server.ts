@@ -135,8 +135,8 @@ export class GrpcServer {
   }
 
   /**
-   * Serves a connection that was accepted elsewhere. `speaksLastUntil` does not apply to it, because a postponed
-   * handshake would block the JSON gateway's in-process connections.
+   * Serves a connection that was accepted elsewhere. Its HTTP/2 handshake starts at once, even while the option
+   * `speaksLastUntil` defers other handshakes. Deferring it would block the JSON gateway's in-process connections.
    */
   serve(socket: ByteStream): void {
     this.#serve(socket, false);

@@ -85,8 +85,9 @@ export class StartupFactCollector {
     const unasked = this.decideFromSurvey(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    // Platform reads normally back off after a failure. Skip that backoff just before serving, because a sole voter
-    // waits only briefly to learn which cluster id the platform has recorded.
+    // After a failure, the platform's client backs off and rejects polls for some seconds. A member that is about to
+    // serve bypasses the backoff by passing no poll options. This matters for a sole voter: only the platform can
+    // reveal that its files are an old copy, and it waits only briefly for that answer.
     const isAboutToServe = local.kind === "files" && local.startupPhase === "opened";
     const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideFromSurvey(local, await this.survey(local, wanted));

@@ -279,8 +279,9 @@ function hasSurvivorCancelledRecovery(
   { members, clusters, presumedOwnClusterId, recoveryOrderText }: DecisionContext,
   order: OrderToForceNewCluster,
 ): boolean {
-  // The members that the order declares lost invalidate it only after the survivor has cancelled it. So if one of them
-  // has invalidated the order, the survivor must have cancelled it.
+  // The survivor cancels the recovery by giving up the order for good. Another member that the order declares lost may
+  // have seen that already. It sets its own `refusedOrder` only after seeing the cancellation, so that field is proof
+  // enough.
   if (
     peersWithData(members).some(
       ({ name, refusedOrder }) => refusedOrder === recoveryOrderText && order.lostMemberNames.includes(name),

@@ -70,7 +70,7 @@ export type FilesCondition =
   /** This member is the only member of its cluster, but another cluster also lists its address as a member. */
   | "claimed";
 
-/** Whether a member's files still belong to a live cluster. Without --auto-join, the status is always "member". */
+/** How a member's files relate to the live cluster. Without --auto-join, the status is always "member". */
 export type MembershipStatus =
   /** The files belong to a new cluster. The member must not serve until that cluster's id is stored on the platform. */
   | "pending"
@@ -123,7 +123,7 @@ export type PeerState =
   | { readonly kind: "stopped" }
   /** The peer is still starting, and does not report its last log entry. */
   | { readonly kind: "starting"; readonly hasFiles: boolean }
-  /** Stale DNS has led to an unrelated server. */
+  /** An unrelated server answered at the peer's address, because DNS is stale. */
   | { readonly kind: "stranger" }
   | { readonly kind: "silent" };
 

@@ -42,8 +42,8 @@ export type MemberCreationMethod =
   | JoinStep
   | RejoinStep
   /**
-   * The member looks up its id in the running cluster. An "added" member has never started, and a "lost" member has
-   * lost its files.
+   * The member looks up its id in the running cluster by its address. An "added" member has never started, and joins
+   * with that id. A "lost" member has lost its files, and rejoins with that id.
    */
   | { readonly kind: "added" | "lost" }
   /** The flags that say how to create the member are invalid. `error` is the usage error. */

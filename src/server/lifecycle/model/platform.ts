@@ -120,8 +120,8 @@ export function possibleOrdinalsIn(text: string): readonly number[] {
 }
 
 /**
- * Returns the name by which recovery orders refer to a member. All members must agree on it, so a member that is not in
- * the configured peer list is named by its address.
+ * Returns the name by which recovery orders refer to a member. Every member must compute the same name, so it comes
+ * from the configured peer list. If the member is not in that list, the name is derived from its address.
  */
 export function memberNameInRecoveryOrders(
   { peers }: AutoJoinSettings,

@@ -54,7 +54,7 @@ export interface StartupRefusalStep {
     | "forceRefused"
     | "forked"
     | "claimed";
-  /** The id that the cluster has for this address. */
+  /** The member id under which the cluster lists this member's address. */
   readonly listedId?: MemberId;
 }
 

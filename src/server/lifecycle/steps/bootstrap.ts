@@ -312,7 +312,7 @@ class BootstrappingServer {
   /** Returns whether a member is waiting to bootstrap. Throws if the cluster is already running, or the flags differ. */
   #isPeerReadyToBootstrap(member: Member, status: ServerStatus | RaftKvError): boolean {
     if (status instanceof RaftKvError || isUnrelatedServer(this.#server, this.#members, status)) return false;
-    // That peer is not ready to bootstrap: it is still looking for a running cluster.
+    // A member that reports `waitingAt` is still looking for a running cluster, so it is not ready to bootstrap.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);

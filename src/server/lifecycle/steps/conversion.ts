@@ -8,12 +8,12 @@
  * Step 2 waits for all voters, although a majority with equal data and fully applied logs would have every acknowledged
  * write. If it waited for just a majority, a voter with different data would be found only when it is too late to return to etcd.
  *
- * etcd's members can have different hashes of the same password, so all members copy the first voter's hashes. The
- * first voter therefore does step 3 last.
+ * etcd's members can have different hashes of the same password, so all members copy the first voter's hashes. They can
+ * do so only while the first voter is still converting, so it does step 3 last.
  *
  * A member that is interrupted in step 3 starts over. If the cluster has committed entries by then, the member rejoins
  * as after a lost disk (rejoin.ts). That is necessary because the member may already have voted in the new cluster,
- * and then have been reset to etcd's files.
+ * and lost that vote because somebody put etcd's files back.
  */
 import { readFile, stat } from "node:fs/promises";
 import { askIfAcceptedAsPeerWithAuth, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";

@@ -1,20 +1,22 @@
 /**
  * Creates the files of a server that is to be added to a running cluster (dissertation §4.2.1).
  *
- * The cluster may have had a member of this id that was removed and has lost its disk. A server that starts empty in
- * its place could vote a second time in a term, or elect a leader that lacks entries which the old one acknowledged
- * (rule P9). So:
- *   1. Listen on the server's port: its old process has ended, and no other one can start.
- *   2. Find the leader. With a majority it confirms that it leads, and up to which index J the log is committed
- *      (ReadIndex). Then it reports its term T and its configuration, which must be committed up to J and must not
- *      contain this id, except as a non-voter that has never started (api/members.ts).
- *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
- *      reaches J (HardState). Its incarnation is J, which is at least that of any earlier member with its id (rule P18).
+ * An old member with the same id may have been removed, and have lost its disk. If the new server simply started empty,
+ * the id could vote twice in one term. It could also help elect a leader that lacks entries which the old member
+ * acknowledged (rule P9). These steps prevent that:
+ *   1. Listen on the server's port. This proves that the old process has ended, and keeps any other from starting.
+ *   2. Send ReadIndex to the leader. The leader confirms its leadership with a majority, and returns a commit index J.
+ *      Next, ask the leader for its term T and its configuration. The leader must have committed up to J. The
+ *      configuration must not contain this id, except as a non-voter that has never started (api/members.ts).
+ *   3. Create the files with no members, currentTerm = T and votedFor = this id. The new server abstains until its log
+ *      reaches J (HardState). Its incarnation is J, which is at least that of any old member with this id (rule P18).
  *
- * Why this is safe: this server grants no vote up to term T. After T there are two kinds of candidates.
- * One whose log reaches J knows that the old member was removed. It counts this id only after it has been added again,
- * which means this server. One whose log ends before J, such as another removed server, may still count the old member.
- * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
+ * Why this is safe: the new server grants no vote up to term T. In later terms, there are two kinds of candidates:
+ * - A candidate whose log reaches J knows that the old member was removed. It counts a vote from this id only after the
+ *   id has been added again, so it cannot mistake the new server for the old member.
+ * - A candidate whose log ends before J, such as another removed server, may still count the old member as a voter. It
+ *   gets no vote: the new server abstains until its own log reaches J, and afterwards refuses shorter logs (Raft
+ *   §5.4.1).
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import {
@@ -139,8 +141,8 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
  * Confirms a leader with ReadIndex, and then reads its status, which therefore has an up-to-date configuration.
  * Resolves to an error message on failure.
  *
- * A new leader counts as unconfirmed until it has committed up to its read index. Until then, a removal in its
- * configuration could still be undone.
+ * A new leader counts as unconfirmed until it has committed up to its read index. Until then, its configuration may
+ * show an id as free although the removal of that member could still be undone.
  */
 export async function confirmLeader(
   authenticator: Authenticator,

@@ -11,8 +11,8 @@ import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 
 const DISK_FULL_POLL_MS = 1000;
 /**
- * How long a follower with a full disk must make no progress before it may discard its files. Until then, a checkpoint
- * or garbage collection may free space.
+ * A follower with a full disk may discard its files only after it has been stalled for this long. In the meantime, a
+ * checkpoint or garbage collection may free space.
  */
 const APPLY_STALL_BEFORE_FILE_DISCARD_MS = 10_000;
 /**

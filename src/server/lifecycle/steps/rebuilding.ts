@@ -263,8 +263,8 @@ async function acceptCopiedFilesOrSayWhyNot(
 }
 
 /**
- * Replaces a lost state file if there is no leader and all voters report their terms. Resolves to whether the files are
- * usable.
+ * Replaces a lost state file if all voters report their terms. This is the last resort for a cluster without a leader:
+ * if there is a leader, the member can rejoin instead. Resolves to whether the files are usable.
  */
 async function tryReplaceLostStateFile(
   server: FileRepairContext,

@@ -18,7 +18,11 @@ import type { Entry } from "../../../engine/raft/entry.ts";
 import type { RecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import type { MemberSetupContext } from "./new-server.ts";
 
-/** Resolves to the users at startup, and rewrites a damaged users file. Rejects with RaftKvError if that is not safe. */
+/**
+ * Loads the users and roles with which the member starts. A damaged users file is rewritten from the peers' users, or
+ * else from the snapshot. Rejects with RaftKvError if no peer supplies the users and the snapshot's users may be
+ * outdated.
+ */
 export async function loadStartupAuthState(
   server: MemberComponents,
   fs: FileSystem,

@@ -5,8 +5,8 @@ import { formatDuration, formatRate, formatCompactNumber } from "../format.ts";
 import { memberName } from "../../../health/naming.ts";
 
 /**
- * Charts omit the most recent data for this long. Each member takes a sample only every 5 seconds, so a cluster-wide
- * sum of newer data would be incomplete.
+ * Charts end this long before the present. Each member takes a sample only every 5 seconds, so a cluster-wide sum of
+ * newer data would be incomplete.
  */
 const OMITTED_RECENT_DATA_MS = 6000;
 

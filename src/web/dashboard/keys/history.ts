@@ -62,7 +62,7 @@ export interface DeletionSearch extends LoadedHistory {
   readonly seenKeys: ReadonlySet<ByteString>;
 }
 
-/** Continues a search for the keys of a range whose last change is a deletion. */
+/** Searches `range` for keys that were deleted and not written again. Continues the search `known`, if one is given. */
 export async function findDeletions(range: KeyRange, known: DeletionSearch | null): Promise<DeletionSearch> {
   const { key, range_end: rangeEnd } = keyRangeToJson(range);
   const seen = new Set(known?.seenKeys);

@@ -9,7 +9,7 @@ export type CacheableHeaders = readonly HeaderField[];
 
 export class HeaderEncoder {
   readonly #table = new HeaderTable();
-  /** Caches the encoded block of each set of fixed fields. Cleared whenever the dynamic table changes. */
+  /** The encoded block of each `CacheableHeaders` array. Cleared whenever the dynamic table changes. */
   readonly #cachedBlocks = new Map<CacheableHeaders, Buffer>();
   /**
    * The smallest size that the dynamic table has had since the last header block, or null if it was not resized. The

@@ -16,7 +16,7 @@ const INVALID_HEADER_VALUE_PATTERN = /[\0\r\n]|[^\0-\xff]/;
 export class HeaderField {
   readonly name: string;
   readonly value: string;
-  /** Pseudo-header fields, such as ":path", come before all others. */
+  /** Whether this is a pseudo-header field, such as ":path". */
   readonly isPseudo: boolean;
   /** Whether the field is valid in HTTP/2. The result is stored, so that a field in the HPACK table is validated only once. */
   readonly isValid: boolean;
