@@ -36,7 +36,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
       termAt: () => 1,
       logFeed: { isStandbyAwaitingFirstCopy: false },
     },
-    authorizer: { isCatchingUp, check() {}, authorOf: () => "" },
+    authorizer: { isMemberCatchingUp: isCatchingUp, check() {}, authorOf: () => "" },
     audit: { recordDownload() {} },
     log: { warn: (message: string) => events.push(message) },
     clock: {

@@ -114,7 +114,7 @@ test.each([
 test.each([
   [
     "--replace-cluster=c@7 --survivor=a:b+d",
-    { kind: "force", term: 7, survivorName: "a", lostMemberNames: ["b", "d"] },
+    { kind: "force", lastValidTerm: 7, survivorName: "a", lostMemberNames: ["b", "d"] },
   ],
   ["--replace-cluster=c --restore=f", { kind: "restore", clusterId: "c" }],
   ["--replace-cluster=c", { kind: "empty" }],

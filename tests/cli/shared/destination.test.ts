@@ -7,7 +7,7 @@ import {
 import * as terminal from "../../../src/cli/shared/terminal.ts";
 
 const SHELL = { ENDPOINTS: "https://a:1,https://b:1", CACERT: "ca", CERT: "c", KEY: "k", USER: "u:p:q" };
-const NO_CREDENTIALS = { tlsFiles: null, user: null };
+const NO_CREDENTIALS = { tlsFiles: null, loginOptions: null };
 
 async function resolved(
   given: RawCommandLineOptions,
@@ -30,13 +30,13 @@ test.each<[RawCommandLineOptions, object]>([
     { endpoints: "b:1" },
     {
       tlsFiles: { ca: "ca", cert: "c", key: "k" },
-      user: { userName: "u", etcdctlPassword: "p:q" },
+      loginOptions: { userName: "u", etcdctlPassword: "p:q" },
       remark: "",
     },
   ],
   [
     { endpoints: "b:1", cacert: "own", user: "v" },
-    { tlsFiles: { ca: "own" }, user: { userName: "v", etcdctlPassword: undefined } },
+    { tlsFiles: { ca: "own" }, loginOptions: { userName: "v", etcdctlPassword: undefined } },
   ],
   [{ endpoints: "a:1,c:1" }, { ...NO_CREDENTIALS, remark: expect.stringContaining("c:1 is not in") }],
   [{ address: "a:1" }, { ...NO_CREDENTIALS, remark: "" }],
