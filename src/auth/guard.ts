@@ -108,7 +108,8 @@ export class AuthGuard {
 
   /**
    * Returns the caller's identity. Unlike `authorize`, this always examines the caller's certificate while
-   * authentication is disabled. A caller with invalid credentials is anonymous.
+   * authentication is disabled. While it is enabled, the caller of a method that anybody may call stays anonymous. A
+   * caller with invalid credentials is anonymous too.
    */
   identityOf(call: IdentifiableCall): CallerIdentity {
     if (!this.#options.getAuthState().isEnabled) return this.authenticator.identityIgnoringToken(call);

@@ -117,8 +117,8 @@ export class Authorizer {
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STANDBY_STALE_AUTH_ERROR_TEXT);
     const { call, identity } = holder;
-    // If authentication was still disabled when the call began, its credentials were not examined, and it counts as
-    // anonymous. Examine them now, because the caller may have a certificate or the cluster secret.
+    // If authentication was still disabled when the call began, its credentials may not have been examined, so that it
+    // counts as anonymous. Examine them now, because the caller may have a certificate or the cluster secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
     return this.reportRefusal(call, permissionDeniedError(call, identity));
   }

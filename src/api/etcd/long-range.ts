@@ -50,7 +50,8 @@ export async function runStepsWithMemoryBudget<R>(
  * Runs a generator to completion, sharing the event loop with other calls. The first step runs at once. Rejects with
  * GrpcError if `pin` expires or `call` ends.
  *
- * Unlike `runStepsWithMemoryBudget`, this reserves no response memory, which a long-lived call such as Lock would keep from other calls.
+ * Unlike `runStepsWithMemoryBudget`, this reserves no response memory. That suits long-lived calls such as Lock, whose
+ * reservations would hold up other calls.
  */
 export async function runStepsOnQueue<R>(
   queue: FairScheduler,

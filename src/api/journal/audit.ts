@@ -33,7 +33,7 @@ export class ClientActionAuditor {
 
   /**
    * Runs `attempt`, which tries to make a change. `subject` identifies the change. While `attempt` runs,
-   * `authorOf(subject)` returns `author`, so that the change's journal event can name the client that requested it.
+   * `authorOf(subject)` can find `author`, so that the change's journal event can name the client that requested it.
    */
   async runChangeAttributedTo<Outcome extends { readonly kind: string }>(
     subject: AuditedChange,

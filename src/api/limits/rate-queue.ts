@@ -23,8 +23,8 @@ const BURST_WINDOW_MS = 200;
 const ARRIVAL_ORDER_TOLERANCE_MS = 150;
 /**
  * A call is large if the bucket needs longer than this to regain the tokens that the call costs. A large call gets no
- * ARRIVAL_ORDER_TOLERANCE_MS: it waits as long as another member reports an older waiting call. This keeps all members
- * from admitting a large call at the same time.
+ * ARRIVAL_ORDER_TOLERANCE_MS: it waits as long as another member reports an older waiting call. Otherwise every member
+ * would admit a large call at the same time.
  */
 const MAX_REFILL_MS_FOR_SMALL_CALL = 100;
 

@@ -79,15 +79,12 @@ export class PeerMetrics {
     this.#nowMs = nowMs;
   }
 
-  /**
-   * Returns the byte counters for an incoming peer call. The message is not decoded yet, so its sender is unknown. If
-   * only leaders call the method, the bytes are attributed to the current leader.
-   */
+  /** Returns the byte counters for calls to a peer. */
   readonly trafficOf = (id: MemberId): TrafficCounters => this.#getOrCreatePeerStats(id).traffic;
 
   /**
-   * Returns the byte counters for an incoming peer call. The sender is inferred from the method, as the message is not
-   * decoded yet.
+   * Returns the byte counters for an incoming peer call. The message is not decoded yet, so its sender is unknown. If
+   * only leaders call the method, the bytes are attributed to the current leader.
    */
   readonly incomingTrafficOf = (method: string): TrafficCounters =>
     METHODS_SENT_BY_LEADER.has(method) ? this.#trafficWithCurrentLeader : this.#unknownSenderTraffic;

@@ -43,8 +43,8 @@ export class BaseUploader {
    */
   latestBaseName: string | null = null;
   /**
-   * The last log index that the archive can restore after a gap in its log. It is reported as the progress until a new
-   * base is stored.
+   * The last log index that the archive can restore after a gap in its log. It is reported as the progress only while
+   * `latestBaseName` is null.
    */
   lastRestorableIndex: LogIndex = 0;
   /**
@@ -82,8 +82,9 @@ export class BaseUploader {
   }
 
   /**
-   * Schedules a base snapshot if a listing of the folder shows lost objects or a large log. Uploads continue during a
-   * listing, so `base`, `neededIndex` and `uploadedBytes` must be the values from before the listing began.
+   * Schedules a base snapshot if a listing of the folder shows lost objects, or if the log since the last base is
+   * large or covers more than half of the retention period. Uploads continue during a listing, so `base`, `neededIndex`
+   * and `uploadedBytes` must be the values from before the listing began.
    */
   scheduleBaseSnapshot(
     { clusterId, spans }: ArchivedHistory,

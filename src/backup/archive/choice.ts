@@ -297,7 +297,7 @@ interface HistoryActivity {
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly lastActiveAtMs: number;
   /**
-   * Whether the history has a log entry at or before the target time. Base snapshots do not count, because their
+   * Whether the history has a log entry at or before the queried time. Base snapshots do not count, because their
    * timestamps can predate the history. For example, a cluster restored on Friday from Monday's backup has a snapshot
    * dated Monday.
    */

@@ -1,7 +1,7 @@
 /**
  * A member can fail while a frontend is relaying its response to a read. The frontend repeats the read at another
- * member, and relays the rest. Both responses must have the same data, so this module sets the repeated read's
- * revision.
+ * member, and relays the rest. Both responses must have the same data, so this module rewrites the request to read at
+ * the revision of the first response.
  */
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
