@@ -1,3 +1,4 @@
+/** Deadlines and timeouts for client calls and waits. */
 
 /** How often `waitUntil` checks its condition. */
 const CONDITION_POLL_INTERVAL_MS = 20;

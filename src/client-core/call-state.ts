@@ -6,8 +6,8 @@ import type { KvError } from "./errors.ts";
 import type { WriteId } from "./write-ids.ts";
 
 /**
- * The server holds a rate-limited call, and refuses it shortly before the deadline, leaving a third of the timeout or 2
- * s for the reply. If a retry has a very short timeout, the refusal can arrive too late, and the client cannot know
+ * The server holds a rate-limited call, and refuses it shortly before the deadline, leaving a third of the timeout or
+ * 2 s for the reply. If a retry has a very short timeout, the refusal can arrive too late, and the client cannot know
  * whether the call took effect.
  *
  * The client therefore retries only if the time left is at least `factor` times the last attempt's duration, clamped to

@@ -4,8 +4,8 @@ import type { CallCredentialsProvider } from "../net/credentials.ts";
 import { hasErrorName, classifyError } from "./classify.ts";
 
 /**
- * A "permission denied" error makes the client log in again, but at most once in this interval. Each login costs a
- * password hash, and in etcd also a log entry.
+ * A "permission denied" error can mean a missing token, and so trigger a login. For this long afterwards, further
+ * denials reuse that login's token or refusal. Each login costs a password hash, and in etcd also a log entry.
  */
 const MIN_LOGIN_INTERVAL_MS = 1000;
 

@@ -17,7 +17,8 @@ const IGNORED_BYTES_PER_LIVENESS_CHECK = 256;
 const IGNORED_BYTES_PER_CALL = 32;
 /**
  * A healthy connection can be silent during a large transfer: a server need not reply during an upload, and a lost
- * packet stalls a download. So the liveness timeout doubles with 32 KiB in transit, triples with 64 KiB, and so on.
+ * packet stalls a download. So the liveness timeout doubles with 32 KiB in transit, triples with 64 KiB, and so on,
+ * up to MAX_TIMEOUT_MULTIPLIER.
  */
 const BYTES_PER_TIMEOUT_EXTENSION = 32 * 1024;
 const MAX_TIMEOUT_MULTIPLIER = 5;

@@ -39,7 +39,7 @@ export class ObjectAges {
   #firstObservedAtMsByFact = new Map<string, number>();
   /**
    * Added to the monotonic clock to get the wall-clock time by which ages are judged. If the wall clock jumps ahead,
-   * the offset keeps its old value. It is updated only when the clock has stayed ahead for a whole retention period.
+   * the offset keeps its old value until the clock has stayed ahead for a whole retention period.
    */
   #monotonicToWallOffsetMs = Infinity;
 

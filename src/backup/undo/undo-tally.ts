@@ -21,7 +21,7 @@ export const SKIP_REASONS = [
 const MAX_LISTED_KEYS_PER_REASON = 10_000;
 const MAX_SAMPLE_WRITES = 20;
 
-/** Counts the keys of a planned or applied undo by outcome. Keeps a few written and skipped keys as examples for the report. */
+/** Counts the keys of a planned or applied undo by outcome. Keeps the first written and skipped keys for the report. */
 export class UndoTally {
   readonly counts: Record<KeyOutcome, number> = {
     put: 0,

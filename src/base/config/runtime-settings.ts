@@ -31,8 +31,8 @@ export const MEMBER_BUN_TUNING: BunTuningVariables = {
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
   // Avoid full garbage collections while the heap is below 16 MB. That leaves room for the 4 MB that a member uses at
-  // startup, plus up to 4 MiB of Raft log. The runtime computes the threshold as largeHeapSize * (1 -
-  // minEdenToOldGenerationRatio).
+  // startup, plus up to 4 MiB of Raft log. The runtime computes the threshold as
+  // largeHeapSize * (1 - minEdenToOldGenerationRatio).
   BUN_JSC_largeHeapSize: "150000000",
   // By default, a timer triggers a garbage collection every second, which takes a quarter of an idle member's CPU time.
   BUN_GC_TIMER_INTERVAL: "30000",

@@ -1,6 +1,6 @@
 /**
  * All commands print their output through this file. It escapes all text, because names, keys and errors may contain
- * terminal control codes.
+ * terminal control codes. Only JSON and values that go to a pipe or a file are left unchanged.
  */
 import type { styleText } from "node:util";
 import { joinIntoTextChunks, type TextParts } from "../../backup/text-chunks.ts";

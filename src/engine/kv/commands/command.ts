@@ -152,12 +152,12 @@ export interface RequestId {
  * a member that forwards a write, or a client with its own session (retries/sessions.ts).
  */
 export interface RetryIds {
-  /** Identifies a frontend process. Never 0. */
+  /** Identifies the router. Never 0. */
   readonly routerId: number;
   /** The call's sequence number at its router, starting at 1. */
   readonly routerCall: number;
   /**
-   * The number of the frontend's oldest unanswered call at the time this call began. It is between 1 and `routerCall`.
+   * The number of the router's oldest unanswered call at the time this call began. It is between 1 and `routerCall`.
    * Calls with lower numbers will never be resent.
    */
   readonly pending: number;

@@ -163,7 +163,7 @@ function findTimeSpansWithWrongClock(
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
       // The clock was wrong on one side of the backward jump. If the timestamp next to the jump on one side is
-      // impossible, that is the wrong side, so skip the search on the other side.
+      // impossible, the clock was wrong on that side, so skip the search on the other side.
       if (isImpossibleTime(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - CLOCK_SKEW_TOLERANCE_MS, LONG_TIMESTAMP_GAP_MS);
       let [end, stagesMs] = [step, 0];
@@ -188,7 +188,7 @@ function findTimeSpansWithWrongClock(
         if (pauseMs >= backMs - CLOCK_SKEW_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }
       // No forward jump matches this backward jump, so the clock drifted ahead gradually or was ahead from the start.
-      // All earlier timestamps that the search has covered are therefore suspect.
+      // Any earlier run that was searched is therefore suspect, if a clock error in it would change the answer.
       if (direction < 0 && !isExplained && near(step) - soughtMs <= CLOCK_JUMP_SEARCH_WINDOW_FACTOR * backMs)
         farthest = at;
       const shiftedMs = soughtMs - direction * MAX_CLOCK_ERROR_FACTOR * backMs;
