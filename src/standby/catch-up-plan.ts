@@ -114,7 +114,7 @@ async function planSnapshotCatchUp(context: FollowContext, prepare: FollowTask):
 }
 
 /**
- * Detects that a source with users but no keys was wiped. There are no revisions to compare, so the only sign is that
+ * Detects that a source that never had keys was wiped. There are no revisions to compare, so the only sign is that
  * the standby has users while the source has none.
  */
 async function hasSourceLostAllUsers({ source, writer }: FollowContext): Promise<boolean> {

@@ -191,7 +191,7 @@ export class StandbyWriter implements Disposable {
   }
 
   /**
-   * Splits encoded keys and leases into chunks that fit into one write, and uploads all but the last. Resolves to the
+   * Splits encoded keys and leases into chunks of about `maxWriteBytes`, and uploads all but the last. Resolves to the
    * last chunk and the number of uploaded chunks. The caller sends both in a final write, which applies all chunks
    * atomically. Calls must not overlap.
    */

@@ -68,8 +68,8 @@ export class FaultImpact {
    */
   get isClusterAllowedToStayDown(): boolean {
     // A member that has lost only its state file need not rejoin: it can rebuild the file by asking all voters for
-    // their terms. The simulator relies on this only if no member has a damaged log, keys or snapshot file
-    // ("impaired"), and every member that lost its state file has an up-to-date `synced-end` file.
+    // their terms. The simulator relies on this only if no member may have to rejoin ("impaired"), and
+    // every member that lost its state file has an up-to-date `synced-end` file.
     const canPollTerms =
       this.#countMembersWith("impaired") + this.#countMembersWith("stateLost", "markBehind") === 0;
     const unfit = [...this.#effectsByMachine.values()].filter(

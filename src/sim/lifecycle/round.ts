@@ -144,8 +144,8 @@ export class FaultRound {
    * Stops all members one by one while clients write, and resolves to the order in which they stopped. The caller can
    * then inject faults that a running member would repair at once.
    *
-   * `#victim` stops in the middle. With three members, the order is A, `#victim`, B, so A misses the last writes. If A
-   * and `#victim` restart first, they form a majority in which only `#victim` has stored those writes.
+   * `#victim` stops in the middle. With three members, the order is A, `#victim`, B, so A can miss the last writes. If
+   * A and `#victim` restart first, they form a majority in which only `#victim` has stored those writes.
    */
   async #stopOneByOne(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));

@@ -58,8 +58,8 @@ export class TakeoverScenarios {
   }
 
   /**
-   * Runs a random selection of takeovers that are aborted or must fail. Then runs a takeover that must succeed, and
-   * checks its result. Rejects with Violation.
+   * Runs takeovers that are aborted or must fail, most of them only in some runs. Then runs a takeover that must
+   * succeed, and checks its result. Rejects with Violation.
    */
   async run(): Promise<void> {
     const { workload, checker } = this.#clusters;

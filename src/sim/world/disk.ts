@@ -185,8 +185,8 @@ export class SimDisk {
   };
 
   /**
-   * Runs an fsync of `path`. Once an fsync of a path has failed, all later fsyncs of that path report success but write
-   * nothing. `#pathsWithFailedFsync` explains why.
+   * Runs an fsync of `path`. Once an fsync of a path has failed, later fsyncs of that path report success but write
+   * nothing, until the process ends. `#pathsWithFailedFsync` explains why.
    */
   readonly #fsyncWrapper: FsyncWrapper = async (path, sync) => {
     if (!this.#pathsWithFailedFsync.has(path)) await sync();

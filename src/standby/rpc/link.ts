@@ -107,7 +107,10 @@ export class ClusterLink implements Disposable {
   isRaftKv = false;
   /** Whether the last call of `fetchMetric` has found a value. */
   didLastMetricFetchSucceed = false;
-  /** False if some member runs an older minor version of etcd than the member at `address`. Null until first checked. */
+  /**
+   * False if some member cannot be reached, or runs an older minor version of etcd than the member at `address`. Null
+   * until first checked.
+   */
   noMemberRunsOlderMinorVersion: boolean | null = null;
   readonly rateLimiter: SourceRateLimiter | null;
   readonly #connectionOptions: ClusterLinkOptions;

@@ -87,10 +87,10 @@ function simulatedSystem(
       totalBytes: DISK_TO_LOG_FILE_SIZE_RATIO * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // The next measurements are constants. `directoryBytes` reports 1 GiB instead of the real few kB, so that a member
-    // with a full disk concludes that discarding its files would free enough space for a snapshot.
     residentBytes: () => 0,
     anonymousMemoryBytes: () => 0,
+    // Report 1 GiB instead of the real few kB, so that a member with a full disk concludes that discarding its files
+    // would free enough space for a snapshot.
     directoryBytes: async () => GIB,
     cpuUs: () => 0,
     memoryLimitBytes: () => GIB,
