@@ -1,5 +1,5 @@
 /**
- * A member delays a call when its client exceeds a rate limit. The frontend tracks these calls here, and releases their
+ * A member delays a call that would exceed a rate limit. The frontend tracks these calls here, and releases their
  * memory reservations so that other calls can proceed.
  */
 import { notifyClientOfRateLimitDelay, TOO_MANY_DELAYED_CALLS_HEADER } from "../api/limits/delay-notice.ts";

@@ -12,9 +12,9 @@ import { raceAgainstDeadline, type TimeBudget } from "../client-core/budget.ts";
 /**
  * `kv`, `kv.bytes` and `kv.json()` are views of the same keys, and their updates of one key wait for each other.
  *
- * That can deadlock: the callback of `kv.update(key, callback)` may await a `kv.bytes.update` that is queued behind it.
- * So once a callback has run this long, updates from other views stop waiting for it. The limit is short enough to
- * leave time for a retry.
+ * That can deadlock: the callback of `kv.update(key, callback)` may await a `kv.bytes.update` that was started outside
+ * the callback and is queued behind it. So once a callback has run this long, updates from other views stop waiting for
+ * it. The limit is short enough to leave time for a retry.
  */
 const MAX_WAIT_BEHIND_SLOW_CALLBACK_MS = 2500;
 

@@ -145,7 +145,7 @@ async function listProcessesFromProc(): Promise<readonly CommandLine[]> {
   return lines.filter((line) => line !== undefined);
 }
 
-/** Returns a process's command line, or undefined if the process has exited. A zombie has an empty command line. */
+/** Returns a process's command line, or undefined if the process is gone or its command line is empty (a zombie). */
 async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
   try {
     const command = await readFile(`/proc/${pid}/cmdline`, "utf8");

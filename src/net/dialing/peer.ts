@@ -84,9 +84,10 @@ export class Peer {
   }
 
   /**
-   * Returns the IP addresses to dial, best first. `resolved` comes from DNS. It is followed by addresses at which the
-   * member was seen earlier or is suspected. Those may lead to a different member, so they are included only with
-   * `verifiesIdentity`.
+   * Returns the IP addresses to dial, best first:
+   * 1. The last verified address, if the member is reachable or DNS still returns that address.
+   * 2. `resolved`, which comes from DNS.
+   * 3. Guesses, such as former addresses. They may lead to a different member, so they require `verifiesIdentity`.
    */
   chooseIpsToTry(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);

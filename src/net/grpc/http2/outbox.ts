@@ -51,7 +51,10 @@ const MAX_FRAME_BACKLOG_BYTES = 256 * 1024;
 /** `trySendData` flushes a connection before the end of the turn only if at least this many bytes are buffered. */
 const EARLY_FLUSH_BYTES = 1024;
 
-/** Flushes the connection that most recently buffered a response, so that its client need not wait for the turn to end. */
+/**
+ * Flushes the connection that most recently buffered a response, if it has buffered at least EARLY_FLUSH_BYTES. Called
+ * when a different connection buffers a response.
+ */
 let flushLastUsedOutbox: (() => void) | null = null;
 
 export interface OutboxListener {

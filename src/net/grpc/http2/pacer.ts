@@ -37,11 +37,11 @@ const INITIAL_PACING_WINDOW_BYTES = 8 * 1024;
  */
 const WINDOW_RESET_AFTER_IDLE_MS = 1000;
 
-/** The round-trip time is measured again only if the last measurement is at least this old. */
+/** The minimum time between routine measurements of the round-trip time. A late ack can trigger one sooner. */
 const RTT_PROBE_INTERVAL_MS = 2000;
 
 /**
- * A PING ack counts as late if it takes at least 1.25 round trips plus this margin. After a late ack, the pacer stops
+ * A PING ack counts as late if it takes at least 1.25 round trips plus this margin. After a late ack, the pacer may stop
  * sending DATA frames while it measures the round-trip time again. A smaller margin would cause needless stops.
  */
 const LATE_ACK_MARGIN_MS = 0.75 * TARGET_BURST_MS;

@@ -12,7 +12,7 @@ import type { ByteStream } from "../tcp-socket.ts";
  * The kind of caller, which matters on a connection that was accepted beyond the connection limit:
  * - "member": the call is served, and the connection is never evicted.
  * - "probe": the call is a health check, and is served.
- * - "client": the call is refused.
+ * - "client": the call is refused, unless a member has already called on this connection.
  */
 export type CallerClass = "member" | "probe" | "client";
 

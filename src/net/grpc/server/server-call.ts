@@ -296,11 +296,11 @@ export class ServerCall implements StreamListener {
 
   /**
    * Aborts the call in the middle of a response message, even after `end`, and drops queued data. The client gets:
-   * - A gRPC status, if the error is data loss and the next case does not apply.
-   * - RST_STREAM with REFUSED_STREAM, if the error is DATA_LOSS, the call is repeatable, and the client is grpc-go.
+   * - A gRPC status for data loss, unless the call is repeatable and the client is grpc-go.
+   * - RST_STREAM with REFUSED_STREAM, if the status is DATA_LOSS, the call is repeatable, and the client is grpc-go.
    *   grpc-go ignores a status in the middle of a message, but retries a refused stream. The retry can fail with the
    *   real status before any message is sent.
-   * - RST_STREAM, for any other error.
+   * - RST_STREAM with INTERNAL_ERROR in all other cases.
    */
   abortMidMessage(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;

@@ -64,8 +64,8 @@ export interface GrpcServerOptions {
    */
   readonly maxHeldBytes?: number;
   /**
-   * While memory is short, a client that reads nothing for this long is disconnected. Uploads that deadlock waiting for
-   * memory are refused after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
+   * While memory is short, a client that reads nothing for this long may be disconnected. Uploads that deadlock waiting
+   * for memory are refused after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
    */
   readonly stallMs?: number;
   /** Called when a connection is closed because its client misbehaved or holds too much memory. */

@@ -70,7 +70,7 @@ export class StartupFactCollector {
     this.#leaderSeenAtMs = this.#clock.nowMs();
   }
 
-  /** Starts the clock for `Facts.startupWaitedMs`, unless it is already running. */
+  /** Starts the clock for `StartupFacts.startupWaitedMs`, unless it is already running. */
   markStartupWaitBegun(): void {
     this.#startupWaitBeganAtMs ??= this.#clock.nowMs();
   }
