@@ -53,8 +53,8 @@ export function possiblyUnappliedChanges(
 }
 
 /**
- * Returns the index of the WAL entry that raised `fence`, an alarm found in the database. If several entries are
- * candidates, returns the earliest. Returns null if the WAL lacks the entry.
+ * Returns the index of the WAL entry that raised `fence`, an alarm found in the database. If the entry lies after
+ * `appliedIndex` and several could be it, returns the earliest. Returns null if the WAL lacks the entry.
  */
 function fenceActivationIndex(
   changes: WalChanges,

@@ -46,7 +46,7 @@ id: `;
  */
 const MAX_PLACEHOLDER_DB_BYTES = 1024;
 
-/** What `reconcileWithPlaceholderDb` has moved. A field is null if no files were set aside, or restored, respectively. */
+/** What `reconcileWithPlaceholderDb` has moved. Each field is null if there was no such move. */
 export interface LocationsOfMovedDataFiles {
   readonly directoryOfSetAsideFiles: string | null;
   readonly originOfRestoredFiles: string | null;

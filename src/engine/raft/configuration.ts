@@ -1,7 +1,7 @@
 /**
  * The members of the cluster (dissertation chapter 4). A configuration is an entry of the log. Each server uses the
- * latest one in its log, committed or not. A change adds, promotes or removes a single server, or changes its address. So any majority
- * of the voters before it overlaps with any majority after it.
+ * latest one in its log, committed or not. A change adds, promotes or removes a single server, or changes its address.
+ * So any majority of the voters before the change overlaps with any majority after it.
  */
 import type { Member, MemberId } from "./entry.ts";
 

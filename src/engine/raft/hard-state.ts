@@ -43,8 +43,7 @@ export function hardStateOfJoiner(term: Term, id: MemberId, index: LogIndex): Ha
  *
  * The server abstains until it stores an entry from a later term. The leader of that term was elected without this
  * server's vote, so its log contains every committed entry. If `highestTerm` is 0, nothing has been committed, and the
- * server need not
- * abstain.
+ * server need not abstain.
  */
 export function hardStateAfterDiskLoss(highestTerm: Term, id: MemberId): HardState {
   const currentTerm = highestTerm + 1;

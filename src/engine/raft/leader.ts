@@ -246,9 +246,8 @@ export function sendFetchedEntries(
 }
 
 /**
- * Returns whether replication to follower `peer` can be delayed. No client connected to `peer` may be waiting for the
- * entries, and the other voters must form a quorum without `peer`. Two kinds of voters do not count towards that
- * quorum:
+ * Returns whether replication to follower `peer` can be delayed. It can if none of its clients is waiting for the
+ * entries, and the other voters form a quorum without `peer`. Two kinds of voters do not count towards that quorum:
  *
  *   - A voter that lacks committed entries. It is slow, so relying on it would keep delaying commits.
  *   - A voter with a longer election timeout than `peer`. A shorter timeout marks `peer` as the preferred next leader.
@@ -331,8 +330,8 @@ export function handleAppendEntriesReply(
     progress.restartProbingAt(nextIndexAfterRefusal(state, request, reply));
     // A conflict at or before `matchIndex` suggests that the follower has lost acknowledged entries. Normally the
     // leader confirms the loss with a heartbeat that names `matchIndex` as the previous entry. If the leader has
-    // compacted that entry, it must send a snapshot instead. Setting `replicationFailedAtIndex` tells `needsSnapshot`
-    // so.
+    // compacted that entry, it must send a snapshot instead. `needsSnapshot` learns this from
+    // `replicationFailedAtIndex`.
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
       progress.replicationFailedAtIndex = progress.nextIndex;

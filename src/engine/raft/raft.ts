@@ -281,8 +281,7 @@ export class Raft {
    * delayed. Returns true if the entry has yet to be sent.
    *
    * This speeds up only the entry, not the commit index. The follower gets the commit index from the driver's reply to
-   * its forwarded write or ReadIndex
-   * request.
+   * its forwarded write or ReadIndex request.
    */
   markEntryAwaitedByFollower(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);

@@ -11,7 +11,8 @@
  *     "hardState": { "currentTerm": 7, "votedFor": null, "abstainsUntil": null },
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
- *     "raisedAt": [2, 9],                       the log indexes that raised the cluster version; one number in format 5
+ *     "raisedAt": [2, 9],                       from format 6 on: the log indexes that raised the cluster version
+ *                                               (raised-format.ts); one number in format 5
  *     "segments": [3, 1, 2],                    from format 5 on: the numbers of the snapshot's value segments
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }

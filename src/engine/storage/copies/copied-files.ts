@@ -67,8 +67,8 @@ export async function findRecoverableFileSetInCopy(
       !canCopyingExplainShortLog(fs, directory, copy, found)
     )
       continue;
-    // A gap in the log is harmless if the entries after it lie beyond the end mark's index. Those entries were written
-    // after the tool had copied the end mark, so the copy need not include them.
+    // A gap in the log is harmless if it extends beyond the end mark's index. The file that follows the gap was created
+    // after the tool had copied the end mark, so the copy is complete without it.
     if (found.firstKnownMissingIndex > copy.endMark.index) return found;
     if (copy.isOriginalDirectory && (best === null || isLessUpToDate(best.lastPosition, found.lastPosition)))
       best = found;

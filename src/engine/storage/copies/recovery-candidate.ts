@@ -1,10 +1,10 @@
 /**
- * Finds recovery candidates in a directory whose state file is older or newer than the other files. A candidate
+ * Finds recoverable file sets in a directory whose state file is older or newer than the other files. A file set
  * consists of a checkpoint, its segments and the log after it.
  *
- * Every candidate is a state that the member really had. A checkpoint has only committed entries and identifies its
+ * Every file set is a state that the member really had. A checkpoint has only committed entries and identifies its
  * segments by checksum, and each log file names the entry before it (Log Matching, Raft §5.3). The caller decides
- * whether a candidate is recent enough.
+ * whether a file set is recent enough.
  */
 import { crc32 } from "node:zlib";
 import { isCorruptionError } from "../../../base/errors.ts";
@@ -34,7 +34,7 @@ import type { SnapshotContent } from "../storage.ts";
 import { firstRecordOf } from "../text-record.ts";
 
 export interface RecoverableFileSet {
-  /** The state file's content, changed to name the files of this candidate. */
+  /** The state file's content, changed to name the files of this set. */
   readonly stateFileContent: StateFileContent;
   readonly snapshot: SnapshotContent | null;
   /** The log entries after the checkpoint. */
@@ -67,7 +67,7 @@ interface FileSetSearchContext {
   readonly directory: string;
   readonly fileNames: readonly string[];
   readonly stateFileContent: StateFileContent;
-  /** If true, a candidate's log ends at the first damage. If false, a candidate with a damaged log file is rejected. */
+  /** If true, a file set's log ends at the first damage. If false, a file set with a damaged log file is rejected. */
   readonly stopsAtDamage: boolean;
 }
 
@@ -79,7 +79,7 @@ interface LogChain extends Pick<
 }
 
 /**
- * Yields a candidate for each complete checkpoint: first the one that `state` names, then from newest to oldest. Throws
+ * Yields a file set for each complete checkpoint: first the one that `state` names, then from newest to oldest. Throws
  * if a file is unreadable or belongs to another member.
  */
 export async function* recoverableFileSets(

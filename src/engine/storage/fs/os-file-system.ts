@@ -99,7 +99,7 @@ export class OsFileSystem implements FileSystem {
     const stats = statsAt(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
-    // Device and inode would make a poor id: device numbers change at a reboot, and a restore often reuses inodes.
+    // Prefer the creation time as the id: device numbers change at a reboot, and a restore often reuses inodes.
     return {
       id: String(createdMs || stats.ino),
       createdAtMs: createdMs,

@@ -19,7 +19,7 @@ export interface DirectoryBoundFileSystem extends FileSystem {
 
 /**
  * Returns a view of `fs` that is bound to `directories`. Once one of them is replaced, for example by a mount, all
- * operations that take a path fail. Open files stay usable, because they still belong to the member.
+ * asynchronous operations that take a path reject. Open files stay usable, because they still belong to the member.
  */
 export function directoryBoundFileSystem(
   fs: FileSystem,

@@ -210,8 +210,8 @@ export class DiskLog {
   }
 
   /**
-   * Marks a file as damaged. New entries go to a new file, so that a checkpoint can cover all of the damaged file and
-   * delete it. May be called at any time.
+   * Marks a file as damaged. It gets no more appends, so that a checkpoint can cover all its entries and replace it.
+   * May be called at any time.
    */
   async markDamaged(logFile: LogFile): Promise<void> {
     if (

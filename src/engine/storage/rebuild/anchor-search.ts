@@ -15,8 +15,8 @@ import type { ReadableFile } from "../fs/file-system.ts";
 import { scanForRecordHeaders } from "./key-records.ts";
 
 /**
- * A lost value is located through its neighbours in the file, called anchors. This many on each side are used, because
- * the nearest one may be damaged too.
+ * A lost value is located through its neighbours in the file. This many on each side are used, because the nearest one
+ * may be damaged too.
  */
 const NEIGHBOURS_ON_EACH_SIDE = 2;
 /** Each offset tried risks an accidental checksum match. These two limits bound the offsets tried per value and file. */
@@ -32,7 +32,7 @@ type LengthAndChecksum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
 interface NeighbourOfLostValue extends LengthAndChecksum {
   readonly lostValue: ValueIdentity;
-  /** The offset of the wanted value relative to the anchor's start, in bytes. */
+  /** The offset of the lost value relative to this neighbour's start, in bytes. */
   readonly relativeOffsetOfLostValue: number;
 }
 

@@ -90,8 +90,8 @@ export async function setAside(fs: FileSystem, files: ServerPaths, names: readon
 
 /**
  * Sets aside the files of garbage-collected segments. Their live values were moved to other segments, but a moved value
- * may be damaged. A marker file records that the directory can be deleted once the current checkpoint has been
- * verified.
+ * may be damaged. A marker file records that the directory holds only such files, which are redundant if the current
+ * checkpoint is intact.
  */
 export async function setAsideGarbageCollectedFiles(
   fs: FileSystem,

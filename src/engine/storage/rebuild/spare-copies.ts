@@ -241,8 +241,8 @@ function keysFileNameFor(valuesPath: string): string {
 }
 
 /**
- * Identifies a value without its etcd key, so that a record whose key is damaged still matches. The checksum alone
- * would match too many records, because many keys may hold the same value.
+ * Identifies a value without its etcd key, so that a record whose key is damaged still matches. The revision is
+ * included because many keys may hold the same value, and so share a checksum.
  */
 function revisionAndChecksumKey({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;

@@ -35,7 +35,8 @@ interface StateFileAndLogEnd {
 
 /**
  * Chooses, among the readable combinations of a snapshot and log files, the one that is most up to date. If none is
- * readable, returns the state file's content unchanged, so that the caller gets an error when it loads the files.
+ * readable, returns the content of the state file, or of its spare copy if that is newer, so that the caller gets an
+ * error when it loads the files.
  */
 export async function chooseLatestReadableFiles(
   fs: FileSystem,
