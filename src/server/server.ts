@@ -352,7 +352,7 @@ async function watchForReplacedDirectory(
  * Handles a fatal node error, and then calls `end`. Depending on the error, it first marks the member's files as:
  * - corrupt: their data differs from the majority's, so the member must not serve;
  * - retired: they belong to an earlier incarnation, so the member restarts and rejoins;
- * - damaged: a file is broken or missing, so the member restarts and rebuilds it.
+ * - damaged: a file is broken or missing, so the member restarts and rebuilds it. A cluster's only member exits instead.
  */
 function handleNodeFailure(
   failure: unknown,

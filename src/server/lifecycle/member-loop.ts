@@ -292,9 +292,10 @@ class MemberLifecycleLoop {
   }
 
   /**
-   * Resolves to whether an empty member should retry its failed start. A failed join or rejoin is worth retrying,
-   * because the cluster may accept the member later. After any other step, such as a bootstrap, the member decides
-   * again, in case its cluster has just become reachable. It retries only if the new decision is a different step.
+   * Resolves to whether an empty member should retry its failed start. A failed join is worth retrying, because the
+   * cluster may accept the member later. So is a rejoin, if the cluster has at least `MIN_VOTERS_FOR_REJOIN` voters.
+   * After any other step, such as a bootstrap, the member decides again, in case its cluster has just become reachable.
+   * It then retries only if the new decision is a different step.
    */
   async #mayRejoinLater(
     intent: ManualMembershipIntent,

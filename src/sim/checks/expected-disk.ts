@@ -161,7 +161,7 @@ export class ExpectedDisk {
    * Checks what a server recovered at its start, and counts all of it as durable from now on.
    *
    * After an injected loss of the log's tail, a shorter log is accepted, as long as it reaches the snapshot. The server
-   * cannot detect such a loss, because no later record remains to show that the missing records were durable.
+   * cannot always detect such a loss: its end mark may lag, and no later record shows that the lost ones were durable.
    */
   onRecovered(found: RecoveredStorage, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
@@ -248,8 +248,8 @@ export class ExpectedDisk {
   }
 
   /**
-   * Returns whether the server abstains from elections until its log has again reached its last durable entry. Only
-   * then may it truncate a damaged log tail (rule P17).
+   * Returns whether the server abstains from elections until its log has again reached its last durable entry. A server
+   * that abstains this long may truncate a damaged log tail (rule P17).
    */
   #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;

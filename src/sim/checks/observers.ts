@@ -337,7 +337,7 @@ function termToAdoptFromReply(reply: PeerReply | null): Term {
       // an echo of the term that the candidate proposed.
       return reply.voteGranted ? 0 : reply.term;
     default:
-      // No other reply must change the term at once. That includes the reply to a snapshot chunk, which reaches the
+      // Other replies need not change the term at once. That includes the reply to a snapshot chunk, which reaches the
       // Raft core only later.
       return 0;
   }

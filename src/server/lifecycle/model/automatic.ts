@@ -13,7 +13,7 @@
  *
  *   files      situation                                                   step
  *   none       a leader lists this address                                 "rejoin"
- *   none       there is a leader, and the member is desired                "apply": ask the leader to add it
+ *   none       a leader exists, and (on a platform) the member is desired  "apply": ask the leader to add it
  *   none       no sign of a cluster, and all desired members are empty     "bootstrap", or on a platform "found"
  *   active     the files turn out to be removed, replaced or outdated      "giveUp": mark them as abandoned
  *   pending    another cluster is in the record, or has a leader           "putAway": set the files aside

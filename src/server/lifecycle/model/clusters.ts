@@ -111,8 +111,8 @@ function findMemberOfReplacedCluster(
 }
 
 /**
- * Returns the peers that serve a competing cluster. A competing cluster arises when a member of this member's current
- * or former cluster forces a new cluster while this member is unreachable.
+ * Returns the peers that serve a competing cluster. Such a cluster arises when a peer from this member's current or
+ * former cluster forces a new cluster while this member is unreachable.
  */
 function membersOfCompetingClusters(
   { clusterId, formerClusters }: OwnFiles,

@@ -15,7 +15,7 @@
  *
  *   `rejoinsIfListedByCluster`, and a cluster lists this address            rejoin, or join if it has never started
  *   `rejoinsIfListedByCluster`, and a cluster has sent Raft messages        wait
- *   `creationMethod` is "added", and a cluster lists this address           join
+ *   `creationMethod` is "added", and a cluster lists this address           join, or refuse if it has run before
  *   `creationMethod` is "lost", and a cluster lists this address            rejoin
  *   `creationMethod` is itself a step                                       that step
  *   in all other cases                                                      refuse

@@ -110,8 +110,8 @@ export class ConfigurationTracker {
 
   /**
    * Returns whether server `id` takes its configuration from a log entry that is not compacted yet. If so, the
-   * simulator must not drop the server's log tail. The server would revert to an older configuration, in which it might
-   * be the only voter and elect itself.
+   * simulator must not silently drop the server's log tail. The server would revert to an older configuration, in which
+   * it might be the only voter and elect itself.
    */
   isLatestConfigurationStillInLog(id: MemberId): boolean {
     const view = this.#configurationsByServer.get(id);
