@@ -6,8 +6,8 @@
  */
 
 /**
- * A log entry normally limits its transaction's result to `maxResultKeys` keys. Entries from cluster version 1 lack
- * that field, and get this limit in bytes instead.
+ * A log entry normally limits its transaction's result to `maxResultKeys` keys. Entries without that field, such as
+ * those from cluster version 1, get this limit in bytes instead.
  */
 export const LEGACY_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 

@@ -53,7 +53,7 @@ export interface SnapshotOptions {
    * entries.
    */
   readonly keepsWhenQuiet?: boolean;
-  /** The rate limit that snapshot transfers share with the old entries that followers are sent from retained log files. */
+  /** The combined rate limit for sending followers snapshots and old entries from retained log files. */
   readonly transferBytesPerSecond: number;
   /** The size of a snapshot chunk, at most MAX_LEGACY_OR_BACKUP_CHUNK_BYTES. */
   readonly chunkBytes: number;

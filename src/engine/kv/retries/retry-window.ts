@@ -141,7 +141,7 @@ function fingerprintOf(write: Command): string {
 
 /**
  * Returns the keys and values that `fingerprintOf` hashes. It handles only puts and batches, because no other command
- * carries a client's RequestId. A put and a batch of the same single write give different results.
+ * carries a client's RequestId. A put and a batch of the same single write get different fingerprints.
  */
 function fingerprintInput(write: Command): unknown {
   return write.kind === "put"

@@ -169,8 +169,8 @@ function* applyRevisions(
 }
 
 /**
- * Grants, updates or removes a lease. A TTL of 0 means that the lease has ended in the source cluster, which deleted
- * its keys there. If keys are still attached here, that deletion has not been copied yet, so the lease is kept for now.
+ * Grants, updates or removes a lease. A TTL of 0 requests removal. If keys are still attached, the source cluster's
+ * deletion of them has not been copied yet, so the lease is kept for now.
  */
 function applyLeaseItem({ leases }: RevisionStore, { id, ttlSeconds }: CopiedLease, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);

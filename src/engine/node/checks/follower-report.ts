@@ -83,7 +83,7 @@ export class FollowerSelfCheck {
     calls.nextProbeAtMs = Infinity;
     // ReadIndex is the call that this follower's reads depend on. Use it as the probe where it is cheap: if this
     // follower and the leader form a majority, the leader needs no heartbeats to answer.
-    // If the two are no majority, or if the last probe failed, send a "versions" request. Every release answers that
+    // If the two are not a majority, or the last probe failed, send a "versions" request. Every release answers that
     // without using its disk or state machine, so a missing answer means that the leader is unreachable.
     const voters = votersOf(configuration);
     const isCheap =

@@ -74,8 +74,8 @@ export class PeerReconnectDetector {
 
   /**
    * Briefly delays this member's campaign, so that the candidate that started the new term can win. If this member
-   * votes for the candidate, `tick` extends the delay. If this member denies its vote, the candidate's log is behind and the candidate
-   * may lose, so the delay stays short.
+   * votes for the candidate, `tick` extends the delay. If this member denies its vote, the candidate's log is behind
+   * and the candidate may lose, so the delay stays short.
    */
   #giveOtherCandidateTimeToWin(term: Term): void {
     this.#term = term;

@@ -47,8 +47,8 @@ export interface ArchiveReport {
   /** How long ago the last successful restore verification began. */
   readonly proofAgeMs?: number;
   /**
-   * Whether the agent has only just started. Its `archivedIndex` is not reliable yet, so the member does not use it to
-   * compute the archive's lag.
+   * Whether the agent cannot vouch for its `archivedIndex`, because it has only just started, or because no member has
+   * served it the log for 1 s. The member then does not use that index to compute the archive's lag.
    */
   readonly isUnsure?: boolean;
   /**

@@ -1,7 +1,7 @@
 /**
- * Defines the thresholds for disk space, and the pure functions that apply them (rules I8, I9). The reserve is a file that holds the space needed to
- * delete and compact on a full disk (storage/fs/reserve.ts). Available space is what remains for new data once the
- * reserve has its full size.
+ * Defines the thresholds for disk space, and the pure functions that apply them (rules I8, I9). The reserve is a file
+ * that holds the space needed to delete and compact on a full disk (storage/fs/reserve.ts). Available space is what
+ * remains for new data once the reserve has its full size.
  */
 const MIB = 1024 * 1024;
 

@@ -27,8 +27,8 @@ const FREE_SPACE_SHARE_FOR_SLOW_READERS = 1 / 4;
 const HISTORY_LIMIT_OVERSHOOT_FRACTION = 1 / 8;
 
 /**
- * The pause after a search for slow readers found none that may be evicted yet. Searches are spaced out because each
- * one scans all readers.
+ * The pause after a search finds no reader to evict, for example because the only slow reader is an active backup.
+ * Searches are spaced out because each one scans all readers.
  */
 const READER_EVICTION_RETRY_MS = 100;
 

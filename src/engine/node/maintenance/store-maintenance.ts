@@ -14,8 +14,8 @@ const SEGMENT_GC_PAUSE_MS = 2;
 /** The retry delay after a write fails on a full disk. */
 const DISK_FULL_RETRY_MS = 500;
 /**
- * Writeback starts when the dirty segment data reaches this multiple of the write buffer size (`tuning.chunkBytes`). A
- * larger backlog of dirty pages could delay the log's fsync.
+ * Writeback of a segment file starts when its dirty data reaches this multiple of the write buffer size
+ * (`tuning.chunkBytes`). A larger backlog of dirty pages could delay the log's fsync.
  */
 const DIRTY_CHUNKS_BEFORE_WRITEBACK = 1.5;
 /**
@@ -161,7 +161,7 @@ export class StoreMaintenance {
       await storage.writeBufferedSegmentData(segments);
       if (!this.#isStopped) this.#dirtyPageFlushInProgress ??= this.#flushDirtyPages(segments);
     } catch (error) {
-      // The unwritten values stay in memory. They cannot pile up, because the full disk also blocks appends to the log.
+      // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks log appends.
       if (this.#allowRetryOrFailNode(error))
         this.#writeRetryTimer = clock.setTimer(DISK_FULL_RETRY_MS, () => {
           this.#writeRetryTimer = null;

@@ -5,8 +5,7 @@
  * coordination is needed.
  *
  * Example: with 3 voters and a threshold of 8,192 entries, the six slots repeat every 1,024 indexes (an eighth of the
- * threshold), counted from index 0. Starting from an empty
- * log, the voters snapshot at about 7,168, 7,510 and 7,851.
+ * threshold), counted from index 0. Starting from an empty log, the voters snapshot at about 7,168, 7,510 and 7,851.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/status.ts";

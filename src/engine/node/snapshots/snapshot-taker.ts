@@ -276,7 +276,7 @@ export class SnapshotTaker {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isLowOnSpace ? LOW_DISK_RECLAIM_INTERVAL_MS : MIN_GC_CHECKPOINT_INTERVAL_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastSnapshotAtMs + pauseMs) return false;
-    // After a compaction, all members run segment GC and need a checkpoint at once. So each waits for its own turn.
+    // Stagger the checkpoints, because after a compaction all members garbage-collect segments at the same time.
     const isBusy = nowMs < this.#lastApplyAtMs + MIN_GC_CHECKPOINT_INTERVAL_MS;
     const turnMs =
       (this.#checkpointNeededSinceMs ?? -Infinity) +

@@ -140,8 +140,8 @@ export class KeyIndexBuilder {
   }
 
   /**
-   * Returns the length of the common prefix of the keys at sort positions `first` to `end`. The caller guarantees that
-   * their first `known` bytes are equal.
+   * Returns the length of the common prefix of the keys at sort positions `first` to `end`, but at least `known`. Their
+   * first `known` bytes must be equal once shorter keys are padded with zeros.
    */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;

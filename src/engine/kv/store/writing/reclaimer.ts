@@ -26,9 +26,9 @@ export class SpaceReclaimer {
   }
 
   /**
-   * Runs one step of the first task that has work: writing the tombstones that a large deletion has left for later, freeing compacted versions, or
-   * garbage-collecting a segment. Returns which task ran, or null if none did. Throws DamagedValueError only if the store is
-   * not set up to repair values from other members.
+   * Runs one step of the first task that has work: writing the tombstones that a large deletion has left for later,
+   * freeing compacted versions, or garbage-collecting a segment. Returns which task ran, or null if none did. Throws
+   * DamagedValueError only if the store is not set up to repair values from other members.
    */
   reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
     if (this.#keyDeleter.writeSomeDeferredTombstones()) return "recorded";
