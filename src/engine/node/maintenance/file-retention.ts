@@ -50,8 +50,8 @@ const RETENTION_BUDGET_SHARE_FOR_REPAIR = 1 / 2;
  * Obsolete files are kept briefly in case an external tool is copying the data directory. A member cannot tell whether
  * a copy is running, so it spends little space on these files:
  *
- * - Segment files may use FREE_DISK_SHARE_FOR_DIR_COPY of the free disk space.
- * - Log and checkpoint files may use as much again, up to RETENTION_BUDGET_SHARE_FOR_DIR_COPY of the retention budget.
+ * - Each kind of file (checkpoint, log, segment) may use FREE_DISK_SHARE_FOR_DIR_COPY of the free disk space.
+ * - The log files are also limited to RETENTION_BUDGET_SHARE_FOR_DIR_COPY of the retention budget.
  */
 const RETENTION_BUDGET_SHARE_FOR_DIR_COPY = 1 / 4;
 const FREE_DISK_SHARE_FOR_DIR_COPY = 1 / 16;
