@@ -32,6 +32,12 @@ async function putOnce(value: string): Promise<void> {
   expect((await cluster.frontend.call("Put", request, 30_000)).error).toBe("");
 }
 
+/** Makes the log much larger than the data. The leader then sends a snapshot instead of its old log files. */
+async function padLog(leader: number): Promise<void> {
+  const key = btoa("missing".repeat(10_000));
+  for (let n = 0; n < 30; n += 1) await cluster.call(leader, "kv/deleterange", { key });
+}
+
 test("R7, S5, S6, I1: a follower that missed deleted log entries gets a snapshot while clients write", async () => {
   const { id: leader, lastLogIndex } = await cluster.leader(3);
   const follower = (leader + 1) % 3;
@@ -39,16 +45,23 @@ test("R7, S5, S6, I1: a follower that missed deleted log entries gets a snapshot
   for (const text of ODD_TEXTS) await cluster.put(text, text);
   await putOnce("first");
   await cluster.put("once", "later");
+  await padLog(leader);
+  const paddedIndex = (await cluster.leader(3)).lastLogIndex;
   const clients = new SteadyLoad(cluster);
   await waitFor("the leader has deleted the entries that the follower needs", async () => {
-    return (await cluster.leader(3)).firstLogIndex > lastLogIndex + ODD_TEXTS.length + 2;
+    return (await cluster.leader(3)).firstLogIndex > paddedIndex;
   });
   expect((await cluster.startServer(follower)).error).toBe("");
   await cluster.hasCaughtUp(follower, 3);
   await clients.stop();
   expect(clients.failures).toEqual([]);
   await clients.checkOn([follower]);
-  expect((await cluster.status(follower)).snapshotIndex).toBeGreaterThan(lastLogIndex);
+  expect(await Bun.file(`${cluster.stateDirectory}/server_${follower}.log`).text()).toContain(
+    "snapshotReceiving",
+  );
+  await waitFor("the follower has stored the snapshot", async () => {
+    return (await cluster.status(follower)).snapshotIndex > lastLogIndex;
+  });
   for (const text of ODD_TEXTS) expect(await cluster.getOn(follower, text)).toBe(text);
 });
 
