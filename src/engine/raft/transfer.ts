@@ -59,8 +59,11 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Leade
   return { kind: "accepted", to: successor };
 }
 
-/** How long a leader that resigns refrains from campaigning: enough for a failed transfer and two elections. */
-const RESIGN_COOLDOWN_ELECTION_TIMEOUTS = 3;
+/**
+ * How long a leader that resigns refrains from campaigning: enough for a failed transfer and four elections. The other
+ * servers may split the vote several times, and the former leader would then win with its longer log.
+ */
+const RESIGN_COOLDOWN_ELECTION_TIMEOUTS = 5;
 
 /** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
 export function resignLeadership(state: RaftState, how: "transfer" | "stepDown"): void {

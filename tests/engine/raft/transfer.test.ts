@@ -175,10 +175,10 @@ test.each([
   expect(calls(leader.drainOutbox()).map(([to]) => to)).toEqual(next);
 });
 
-test("a leader that has given way stays out of two elections, and then stands again", () => {
+test("a leader that has given way stays out of four elections, and then stands again", () => {
   const server = new TestServer().lead();
   server.runTurn((raft) => raft.resignLeadership("stepDown"));
-  for (let ticks = 0; ticks < 25; ticks++) server.tick();
+  for (let ticks = 0; ticks < 85; ticks++) server.tick();
   expect(server.status.role).toBe("follower");
   expect(server.elect().status.currentTerm).toBe(2);
 });
